@@ -70,6 +70,12 @@ TRAINING_EXAMPLES = {
     HelpGroup.TABLES: """
         federated.train("mlp", "examples/clinics", rounds=2, target="readmitted", ignore=["glucose", "bmi"])
         """,
+    HelpGroup.SERIES: """
+        import math
+
+        readings = [{"hour": hour, "load": math.sin(hour / 4)} for hour in range(300)]
+        federated.train("mlp", readings, rounds=2, target="load", time_column="hour", window=24, horizon=6)
+        """,
     HelpGroup.IMAGES: """
         from pathlib import Path
 

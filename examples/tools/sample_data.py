@@ -8,10 +8,14 @@ Files and folders that already exist are left as they are. Drawing the photos ne
 from __future__ import annotations
 
 import csv
+import math
 import random
 from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 
+FIRST_DAY = datetime.fromisoformat("2026-03-01")
 #: the words of a support ticket, by topic
 TOPICS = {
     "billing": (["my invoice", "the refund", "last month's payment"], ["is too high", "was booked twice"]),
@@ -67,6 +71,37 @@ def write_notes(folder: Path, draw: random.Random) -> str:
     return "three text files, one for each client"
 
 
+def write_meters(folder: Path, draw: random.Random) -> str:
+    folder.mkdir()
+    for name, usual_load in (("bakery", 12), ("office", 30), ("school", 55)):
+        peak_hour = draw.randint(6, 15)
+        rows = []
+        for hour in range(24 * 40):
+            daily = math.cos(2 * math.pi * (hour - peak_hour) / 24)
+            temperature = 8 + 4 * math.cos(2 * math.pi * (hour - 15) / 24) + draw.gauss(0, 1)
+            load = usual_load * (1 + 0.5 * daily + draw.gauss(0, 0.04))
+            rows.append([FIRST_DAY + timedelta(hours=hour), round(temperature, 1), round(load, 2)])
+        write_table(folder / f"{name}.csv", ["time", "temperature", "load"], rows)
+    return "the hourly load of three buildings in 40 days, with a file for each"
+
+
+def write_pumps(folder: Path, draw: random.Random, faults: Sequence[int] = range(100, 1000, 150)) -> str:
+    """Write readings in which a pump vibrates for 50 minutes from each minute in `faults`."""
+    folder.mkdir()
+    for name, usual_pressure in (("north", 2.0), ("south", 3.5), ("west", 6.0)):
+        rows = []
+        for minute in range(1000):
+            has_fault = any(begin <= minute < begin + 50 for begin in faults)
+            demand = math.sin(minute / 12)
+            pressure = usual_pressure * (1 + 0.1 * demand + draw.gauss(0, 0.01))
+            current = 10 + 2 * demand + draw.gauss(0, 0.2)
+            vibration = 1 + 0.2 * demand + (abs(draw.gauss(0.3, 0.3)) if has_fault else draw.gauss(0, 0.03))
+            readings = [round(each, 3) for each in (pressure, current, vibration)]
+            rows.append([FIRST_DAY + timedelta(minutes=minute), *readings, int(has_fault)])
+        write_table(folder / f"{name}.csv", ["time", "pressure", "current", "vibration", "fault"], rows)
+    return "a reading of three pumps for each of 1,000 minutes, with marked faults"
+
+
 def message(topic: str, draw: random.Random) -> str:
     subject, problem = map(draw.choice, TOPICS[topic])
     return f"Hello, {subject} {problem}. My customer number is {draw.randint(1000, 9999)}."
@@ -82,6 +117,9 @@ WRITERS: dict[str, Callable[[Path, random.Random], str]] = {
     "tickets.csv": write_tickets,
     "notes": write_notes,
     "photos": write_photos,
+    "meters": write_meters,
+    "pumps": write_pumps,
+    "new-pumps": partial(write_pumps, faults=[950]),
 }
 
 

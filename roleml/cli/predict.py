@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from tempfile import SpooledTemporaryFile
 from typing import IO, TYPE_CHECKING, Any
@@ -48,6 +48,17 @@ def register(commands: Any) -> None:
     add("--client", metavar="NAME", help="use this simulated client's local model, as with fedbn or ditto")
     add("--proba", action="store_true", help="add a column with the probability of each class")
     add("--id", metavar="COLUMN", help="column of the tables to print instead of the number of the row")
+    add(
+        "--reference",
+        metavar="DATA",
+        help="rows of normal operation, which give a device's scales and threshold",
+    )
+    add(
+        "--threshold",
+        type=float,
+        metavar="SCORE",
+        help="flag anomalies above this score, not the measured one",
+    )
     parser.set_defaults(run=run)
     parser.later = lambda own: add_flags(
         own.add_argument_group("options that replace those of the run"), _options()
@@ -80,13 +91,18 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
             arguments.model,
             client=arguments.client,
             trust_code=arguments.trust_code,
+            reference=arguments.reference,
+            threshold=arguments.threshold,
             **given_flags(arguments, _options()),
         )
         if arguments.proba and not predictor.classes:
             raise CommandError("--proba needs a run with classes")
         classes = predictor.classes if arguments.proba else ()
-        write_rows(file, [["file", arguments.id or "row", "prediction", *classes]])
-        write_rows(file, _lines(predictor, arguments.sources, arguments.proba, arguments.id))
+        if predictor.answers_by_row:
+            write_rows(file, _series_lines(predictor, arguments.sources, classes, arguments.id))
+        else:
+            write_rows(file, [["file", arguments.id or "row", "prediction", *classes]])
+            write_rows(file, _lines(predictor, arguments.sources, arguments.proba, arguments.id))
     except MissingCodeError as error:
         if UNSAVED in error.name:
             hint = (
@@ -134,6 +150,43 @@ def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | 
                 "|".join(map(str, prediction)) if isinstance(prediction, list) else prediction,
                 *shares,
             ]
+
+
+def _series_lines(
+    predictor: Predictor, sources: list[str], classes: Sequence[Any], column: str | None
+) -> Iterator[list[Any]]:
+    """Yield the heading and the answers of a model of windows or of reconstruction. Rows count from 1."""
+    assert predictor.preparation is not None
+    schema = predictor.preparation.schema
+    has_heading = False
+    for source in sources:
+        if column and not Path(source).is_file():
+            raise CommandError(f"--id names a column, but {source} is not the file of a table")
+        ids = predictor.cells(source, column) if column else None
+        for answers, scores in predictor.answer_blocks(source):
+            for at, answer in enumerate(answers):
+                cells = {"file": source, **answer}
+                cells["row"] = answer["row"] + 1 if ids is None else ids[answer["row"]]
+                if schema.horizon and len(schema.target) > 1 and scores is not None:
+                    del cells["prediction"]
+                    cells |= {
+                        f"prediction {name}": each
+                        for name, each in zip(schema.target, scores[at].T.tolist(), strict=True)
+                    }
+                if not has_heading:
+                    yield ["file", column or "row", *list(cells)[2:], *classes]
+                    has_heading = True
+                shares = (
+                    [f"{each:.6g}" for each in scores[at].ravel()] if classes and scores is not None else []
+                )
+                yield [*map(_as_cell, cells.values()), *shares]
+
+
+def _as_cell(value: Any) -> Any:
+    """Return a value for the CSV output, where a list is one cell."""
+    if value is None:
+        return ""
+    return "|".join(map(str, value)) if isinstance(value, list) else value
 
 
 def _images(path: Path) -> list[Path]:

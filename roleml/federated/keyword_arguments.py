@@ -169,6 +169,20 @@ class TrainKeywords(TypedDict, total=False):
     one split."""
     time_column: str | None
     """a column of dates or numbers; the latest rows form the test set."""
+    window: Integer | None
+    """the number of consecutive rows in a sample; with it, a table is a time series."""
+    horizon: Integer | None
+    """the number of rows after a window whose target is forecast."""
+    stride: Integer | None
+    """the number of rows from one window to the next; by default 1."""
+    series: str | None
+    """the column that names each row's series, or 'file'; each series is split in time."""
+    reconstruct: bool | None
+    """learn to reconstruct a table's rows or windows; the default of a training with 'target: false'."""
+    anomalies: str | None
+    """a column that marks known anomalies with 1; it is never an input, and the test reports the AUC."""
+    anomaly_quantile: Number | None
+    """the quantile of a client's validation scores above which it flags an anomaly; by default 0.99."""
     schema: Mapping[str, Any] | None
     """the classes, columns and scales that all clients use."""
     columns: Sequence[Any] | Array | None

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import os
 from collections.abc import Mapping
+from numbers import Real
 from pathlib import Path
 from typing import Any
 
 from roleml.experiments.short_form.earlier.stored_model import describe_configured_model
-from roleml.library.prediction.client_weights import read_client_weights
+from roleml.library.data.common.strings import some
+from roleml.library.prediction.calibration import OWN, Calibration, read_calibrations
+from roleml.library.prediction.client_weights import clients_file, read_client_weights
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import needs_model, predictor_of
 from roleml.runs.finding import find_folder, runs_in
@@ -35,6 +39,8 @@ def load(
     device: object = None,
     client: str | None = None,
     trust_code: bool = False,
+    reference: Any = None,
+    threshold: float | None = None,
     **options: Any,
 ) -> Predictor:
     """Return the model of a run, which prepares new samples as the training did.
@@ -50,9 +56,13 @@ def load(
         model_args: those arguments of the model that are Python objects. The others are saved.
         device: the device that predicts, such as "cuda" or a `torch.device`. By default, that of `model`.
         client: the name of a simulated client, such as "north" or "client1", to get its own model. The
-            clients of `fedbn`, `ditto`, `gossip` and `local` have one.
+            clients of `fedbn`, `ditto`, `gossip` and `local` have one. Without labels, each client has its
+            own scales and threshold.
         trust_code: import `model` and `reader` from the modules beside a delivered model. A site only
             stores those that it trusts. Never set this for a folder that somebody else has given you.
+        reference: for a model without labels, rows of a device's normal operation, from which it gets its
+            scales and its threshold. A site has measured these for a delivered model.
+        threshold: the anomaly score above which a sample is flagged, in place of the measured one.
         options: your own `transforms` and `reader`; and `delimiter`, `sheet` and the like, if new tables
             differ.
 
@@ -65,8 +75,11 @@ def load(
     if folder.is_file():  # the model
         folder = folder.parent
     description, model_folder = _find_last_complete_model(folder)
+    reconstructs = bool(value_at(description, "schema", "reconstructs"))
+    if threshold is not None:
+        _check_threshold(threshold, reconstructs=reconstructs)
     weights = None
-    if client is not None:
+    if client is not None and (clients_file(model_folder) or not reconstructs):
         notes = RunNotes.read(folder)
         weights = read_client_weights(model_folder, str(client), notes.clients, notes.numbers)
     may_name_user_code = isinstance(model, str) or "transforms" in options
@@ -79,9 +92,40 @@ def load(
             reader = value_at(description, "short_form", "federated", "reader")
             if reader and "reader" not in options:
                 options["reader"] = _import_stored_name(reader)
-        return predictor_of(
+        predictor = predictor_of(
             model_folder, description, model, model_args, device=device, client_weights=weights, **options
         )
+    if reference is not None:
+        predictor.calibrate(reference)
+    elif reconstructs:
+        predictor.calibrations = calibrations_in(folder, None if client is None else str(client))
+    predictor.threshold = threshold
+    return predictor
+
+
+def _check_threshold(threshold: object, *, reconstructs: bool) -> None:
+    if not reconstructs:
+        raise ValueError("'threshold' is for a model that has learnt without labels; remove it")
+    if not isinstance(threshold, Real) or not 0 <= float(threshold) < math.inf:
+        raise ValueError(f"'threshold' is {threshold!r}; write an anomaly score, which is 0 or more")
+
+
+def calibrations_in(folder: Path, client: str | None = None) -> dict[str, Calibration]:
+    """Return the calibration of one client of a run, or else all that belong to its shared model.
+
+    Raises:
+        ValueError: the run has no such client.
+    """
+    stored = read_calibrations(folder)
+    if client is None:
+        return {name: each for name, each in stored.items() if not each.is_personal}
+    name = client if client in stored else RunNotes.read(folder).name_of(client)
+    if name not in stored:
+        others = some(name for name in stored if name != OWN) or "none"
+        raise ValueError(
+            f"the run in {folder} has no scales of the client {client!r}; it has those of {others}"
+        )
+    return {name: stored[name]}
 
 
 def _trusted_code_in(folder: Path) -> Path:

@@ -27,6 +27,7 @@ from roleml.experiments.short_form.looking.task_choice import task_notes
 from roleml.experiments.short_form.looking.tested_model import tested_model
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
+from roleml.federated.series_files import SeriesFiles
 from roleml.library.architectures.serverless import Serverless
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.clients import ClientNames
@@ -34,6 +35,7 @@ from roleml.library.data.baseline import absent_classes, baseline_of, rare_class
 from roleml.library.data.common.shown_warnings import not_warning
 from roleml.library.data.common.strings import some
 from roleml.library.data.data import Data
+from roleml.library.data.series_data import SeriesData
 from roleml.library.external_validation.caveats import caveats_of_clients
 from roleml.library.frameworks.input_scaling import STANDARDISED, standardised_columns
 from roleml.library.frameworks.remarks import guess_notes, target_scaling_notes
@@ -114,6 +116,7 @@ class Overview:
         self.understood = as_table(self._lines)
         """The data, the clients, the model and the rounds, as a text."""
         self._printed_warnings: list[str] = []
+        self._series_lines: list[Line] = []
         self._processor_s_before = time.process_time()
         self.__waiting = WaitingMeter()
         self.__per_class_by_folder: dict[Path, Any] = {}
@@ -221,7 +224,9 @@ class Overview:
             choice = self._model.choice
             yield _display_name(options.model), ", ".join(self._model_facts(trial))
             if standardised_columns(trial):
-                if options.model == "mlp":  # it has no expectations
+                if trial.schema.reconstructs:
+                    yield "inputs", "each client standardises the numbers with its own scales"
+                elif options.model == "mlp":  # it has no expectations
                     yield "inputs", "the table's numbers are standardised"
                 else:
                     yield "note", STANDARDISED
@@ -361,13 +366,26 @@ class Overview:
         assert outcome.run is not None
         folder = outcome.run.folder
         scores = Scores.of(outcome.result)
-        lines = [*self._pretrained_lines(), *self._baseline_lines(scores, folder)]
+        self._series_lines = self._write_series_files(folder)
+        lines = [*self._pretrained_lines(), *self._baseline_lines(scores, folder), *self._series_lines]
         if self.partial:
             lines.append(("note", _CANNOT_PREDICT))
         notes = RunNotes.read(folder).with_lines(lines).with_caveats(self._data_caveats(scores))
         if self.plan.data is not None and self._model.file is not None:
             notes = replace(notes, classes=self._class_names(self.plan.data, folder))
         notes.write(folder)
+
+    def _write_series_files(self, folder: Path) -> list[Line]:
+        """Store the clients' thresholds or some forecasts, if the run has any. Return the summary's lines."""
+        data = self.plan.data
+        if (
+            not isinstance(data, SeriesData)
+            or not data.schema.target_shape
+            or not (folder / PREDICTOR).exists()
+        ):
+            return []
+        with importing_from([self.plan.folder]):
+            return SeriesFiles(self.model, data, folder, is_partial=self.partial).write()
 
     def _result_lines(self, outcome: Outcome) -> Iterator[Line]:
         """Yield the lines of the final summary with the scores, baselines, privacy budget and cost."""
@@ -379,6 +397,7 @@ class Overview:
             self._baseline_lines(result.scores, outcome.stored.folder),
             has_held_out_clients=data is not None and bool(data.parts.held_out),
         )
+        yield from self._series_lines
         yield from self._cost_lines(outcome)
 
     @property

@@ -28,6 +28,10 @@ def baseline_of_totals(tested: Scores, classes: Sequence[str]) -> Iterator[Line]
     They follow from the scores `confusion`, or `rmse` and `r2`. The constant is the best one for the
     tested samples, since the clients do not count their other labels.
     """
+    last_value = tested.last_value_scores()
+    if last_value:
+        yield "baseline", f"{format_scores(Scores.of(last_value))} by always predicting the last value"
+        return
     confusion = tested.confusions.get("confusion")
     if not confusion or None in confusion:
         rmse = tested.baseline_rmse()

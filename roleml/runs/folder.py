@@ -43,6 +43,8 @@ CODE = "code.zip"
 CONFIG = "config.yaml"
 #: the model's arguments and the preparation of the data, with which a complete run predicts
 PREDICTOR = "predictor.json"
+#: the scales and thresholds with which a model flags anomalies: see `library/prediction/calibration.py`
+CALIBRATION = "calibration.json"
 #: the result of a simulation; only a complete run has it
 OUTCOME = "outcome.json"
 #: the notes and warnings of the summaries, and the user's names of classes and clients

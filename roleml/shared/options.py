@@ -31,6 +31,7 @@ class HelpGroup(enum.Enum):
     PRIVACY = "privacy"
     READING = "reading the data"
     TABLES = "tables"
+    SERIES = "time series and anomalies"
     IMAGES = "images"
     DEVICES = "simulated devices"
     RUNNING = "running"

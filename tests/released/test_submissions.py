@@ -135,11 +135,19 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
         {"model": "sklearn.linear_model.Lasso", "target": "a", "task": "regression"},
     ),
     ("has_personal_model", {**LINEAR, "algorithm": "released_star.Declared"}),
+    ("windows", {"window": 3}),
+    ("learning without labels", {"target": False}),
     ("deliver_as", {"fleet": {"deliver_as": "wear"}}),
     ("open runs", {"per_round": 2, "fleet": {"open": True}}),
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = {"has_personal_model", "channel_axis", "groups in npz files"}
+UNRELEASED: set[str] = {
+    "has_personal_model",
+    "channel_axis",
+    "groups in npz files",
+    "windows",
+    "learning without labels",
+}
 
 
 @pytest.fixture(autouse=True)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import CallerError, HandlerError
+from roleml.hub.at_site.calibrating import Calibrating
 from roleml.hub.at_site.delivered_models import DeliveredModels, check_offer
 from roleml.hub.at_site.submissions import FIRST_PIECE_BYTES, PIECE_S
 from roleml.hub.common.delivery import (
@@ -30,9 +31,11 @@ from roleml.hub.common.submission import MOST_BYTES, Submission
 from roleml.hub.site_rules.policy import judge_run
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
-from roleml.runs.folder import PREDICTOR
+from roleml.runs.folder import CALIBRATION, PREDICTOR
 from roleml.shared.build import version_with_commit
+from roleml.shared.collections.nested import value_at
 from roleml.shared.printable import printable
+from roleml.shared.replacing import replace_text
 from roleml.shared.system_errors import explain
 from roleml.shared.units import size
 from roleml.shared.usage import CommandError
@@ -57,6 +60,8 @@ class _Incoming:
     judged: Use | str = ""
     #: the monotonic time before which nothing is tried
     retry_at_s: float = 0.0
+    #: the measurement for a model that flags anomalies, once it has begun
+    calibrating: Calibrating | None = None
 
     @property
     def run(self) -> Assignment:
@@ -67,8 +72,9 @@ class _Incoming:
 class ModelReceiver:
     """The offers in a site's orders. For one thread."""
 
-    def __init__(self, role: Role, record: SiteRecord) -> None:
-        """`role` calls the hub."""
+    def __init__(self, role: Role, record: SiteRecord, login_files: Sequence[str] = ()) -> None:
+        """`role` calls the hub. A sandbox hides the `login_files`."""
+        self._login_files = login_files
         self._role = role
         self._record = record
         self._models = DeliveredModels(record.folder)
@@ -123,6 +129,7 @@ class ModelReceiver:
                 receipt = Receipt(FAILED, explain(error) if isinstance(error, OSError) else str(error))
                 incoming.retry_at_s = time.monotonic() + RETRY_S
                 incoming.has_submission = False
+                incoming.calibrating = None
             if receipt.reason and receipt != incoming.receipt:
                 _warn(incoming.offer, receipt.reason)
             incoming.receipt = receipt
@@ -143,15 +150,18 @@ class ModelReceiver:
             names = [name for name in offer.files if name != SUBMISSION]
             if not (may_download and self._download_files(offer, names, settings)):
                 return Receipt(FETCHING)
-            self._complete(incoming)
+            if not self._complete(incoming, settings):
+                return Receipt(FETCHING)
         if self._record.record_delivery(offer):
             folder = self._models.folder_of(offer)
             logger.info("the model of run %d of %s is in %s", offer.number, offer.owner, folder)
         self._models.update_newest(offer)
         return Receipt(STORED)
 
-    def _complete(self, incoming: _Incoming) -> None:
+    def _complete(self, incoming: _Incoming, settings: DeviceSettings) -> bool:
         """Store a downloaded model, with the modules of its run if this site would run them.
+
+        Return False as long as the site measures its scales and its threshold for that model.
 
         Raises:
             ValueError: the hub describes another model than the one that this site has judged.
@@ -164,7 +174,31 @@ class ModelReceiver:
         if not (isinstance(description, dict) and names_same_code(description, submitted)):
             raise ValueError(f"{PREDICTOR} describes another model than that of the run")
         is_trusted = self._record.trusts_code(incoming.run, incoming.submission, incoming.judged)
+        if value_at(description, "schema", "reconstructs"):
+            if incoming.calibrating is None:
+                incoming.calibrating = Calibrating(self._record.folder, self._login_files)
+                draft = self._models.draft_of(incoming.offer, PREDICTOR).parent
+                incoming.calibrating.start(draft, incoming.run, settings, study.files if is_trusted else None)
+            if not incoming.calibrating.result.done():
+                return False
+            self._store_calibration(incoming.offer, incoming.calibrating)
         self._models.complete(incoming.offer, study.files if is_trusted else {})
+        return True
+
+    def _store_calibration(self, offer: Offer, calibrating: Calibrating) -> None:
+        """Add a finished measurement to a model's draft. Raise ValueError if it has failed."""
+        about = f"the model of run {offer.number} of {offer.owner}"
+        error = calibrating.result.exception()
+        if error is not None:  # its text may describe the data, so the hub does not get it
+            logger.warning("%s", printable(f"{about} cannot measure this site's data: {error}", indent="  "))
+            raise ValueError("its scales and threshold cannot be measured; the site's log says why")
+        text = calibrating.result.result()
+        if text:
+            replace_text(self._models.draft_of(offer, CALIBRATION), text)
+        else:
+            logger.info(
+                "%s is a Python object; pass it to federated.load, with a 'reference'", printable(about)
+            )
 
     def _verdict(self, incoming: _Incoming, settings: DeviceSettings) -> str | None:
         """Return the reason for a refusal, an empty text for an accepted model, or None until approval."""

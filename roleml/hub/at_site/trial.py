@@ -41,7 +41,8 @@ class WaitingRuns:
 
     def __init__(self, device_folder: Path, settings_file: str = "", login_files: Sequence[str] = ()) -> None:
         self._settings_file = settings_file
-        self._login_files = list(login_files)
+        #: the files with the site's passwords and keys, which a sandbox hides
+        self.login_files = list(login_files)
         self._folder = device_folder / WAITING
         self._written: dict[str, Job] | None = None
 
@@ -53,7 +54,7 @@ class WaitingRuns:
                 settings.without_login(),
                 "",
                 settings_file=self._settings_file,
-                login_files=self._login_files,
+                login_files=self.login_files,
             )
             for digest, (run, _) in runs.items()
         }
@@ -105,17 +106,26 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
         shutil.copy(stored / SUBMISSION, folder)
         assignment = replace(job.assignment, number=run.number, owner=run.owner)
         trial = Job(assignment, replace(settings, max_seconds=None), str(folder / "results"))
-        trial.write(folder)
-        words = [sys.executable, "-u", "-m", "roleml.hub.at_site.trial_process", name]
-        if settings.sandbox is None:
-            environment = process_environment(settings, device_folder, NO_BROKER_URL)
-            environment.pop("ROLEML_BROKER_PASSWORD", None)
-            environment["PYTHONIOENCODING"] = "utf-8:backslashreplace"
-            has_worked, output = _run_to_end(words, cwd=folder, env=environment)
-        else:
-            has_worked, output = _run_in_sandbox(words, RunSandbox(trial, folder, job.login_files), folder)
+        has_worked, output = run_without_broker(
+            "roleml.hub.at_site.trial_process", trial, folder, job.login_files
+        )
     # The trial's copy of the code is gone, so tracebacks name the copy in the record.
     return has_worked, output.replace(str(folder / "code"), str(record.files_of(run) / "code"))
+
+
+def run_without_broker(module: str, job: Job, folder: Path, login_files: Sequence[str]) -> tuple[bool, str]:
+    """Run a module on a job, in the site's sandbox if it has one. Return its success and its output.
+
+    `folder` has the submission, and lies two levels below the site's folder.
+    """
+    job.write(folder)
+    words = [sys.executable, "-u", "-m", module, str(folder)]
+    if job.settings.sandbox is not None:
+        return _run_in_sandbox(words, RunSandbox(job, folder, login_files), folder)
+    environment = process_environment(job.settings, folder.parent.parent, NO_BROKER_URL)
+    environment.pop("ROLEML_BROKER_PASSWORD", None)
+    environment["PYTHONIOENCODING"] = "utf-8:backslashreplace"
+    return _run_to_end(words, cwd=folder, env=environment)
 
 
 def _run_in_sandbox(words: list[str], sandbox: RunSandbox, folder: Path) -> tuple[bool, str]:

@@ -16,6 +16,7 @@ from roleml.core.actor import rng_state
 from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_user.attachments import Attachments
 from roleml.hub.at_user.packing import Draft
+from roleml.hub.at_user.schema_study import with_series_options
 from roleml.hub.common.submission import Submission
 from roleml.library.data.common.options import listed
 from roleml.library.data.common.schema import Input, Schema
@@ -34,6 +35,8 @@ def dry_run(draft: Draft) -> Submission | None:
     attachments.detach(options.get("model"))
     draft.require_key_for(attachments.objects)
     tasks = ["classification", "regression"]
+    if options.get("horizon") or options.get("target") is False:
+        tasks = ["regression"]
     if options.get("reader"):
         tasks += ["multilabel", "custom", "text"]
     errors: dict[str, list[Exception]] = {}
@@ -66,7 +69,10 @@ def _invented_schemas(options: Mapping[str, Any], task: str) -> Iterator[Schema]
         if options.get("reader"):  # it may also return images or texts
             yield from (replace(schema, shape=shape) for shape in ((size,), (3, 32, 32), ()))
         else:
-            yield replace(schema, inputs=[Input(f"x{number}", "number") for number in range(size)])
+            names = [f"x{number}" for number in range(size)] + (target if options.get("horizon") else [])
+            yield with_series_options(
+                replace(schema, inputs=[Input(name, "number") for name in names]), options
+            )
 
 
 def _is_raised_by_model(error: BaseException) -> bool:

@@ -12,7 +12,7 @@ from roleml.experiments.in_steps import has_local_steps
 from roleml.experiments.short_form.choices.options import FEDERATED
 from roleml.experiments.short_form.compiling.description import Description
 from roleml.hub.at_user.object_source import OBJECTS_MODULE
-from roleml.hub.site_rules.proposal import PEER, readings_in
+from roleml.hub.site_rules.proposal import PEER, readings_in, reconstructs
 from roleml.library.data.common.options import REBATCHED_PARTS
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.optimizers import BASE_LR, takes_named_parameters
@@ -65,6 +65,8 @@ def needed_features(
         ),
         "has_personal_model": sampled is not None and _declares_personal_model(sampled.method.algorithm),
         "answers and messages": any(map(_reads_conversations, readings_in(roles))),
+        "windows": any(options.get("window") for options in readings_in(roles)),
+        "learning without labels": any(map(_learns_without_labels, roles)),
         "nesterov": _sets_nesterov_of_fedavgm(config),
         "weights": has_weights,
         "deliver_as": value_at(config, "fleet", "deliver_as") is not None,
@@ -111,6 +113,12 @@ def _groups_arrays(reading: Mapping[str, Any]) -> bool:
     shape = value_at(reading, "schema", "shape") or ()
     are_arrays = len(shape) not in (0, 3) and not value_at(reading, "schema", "inputs")
     return are_arrays or str(reading.get("source")).lower().endswith(".npz")
+
+
+def _learns_without_labels(role: Any) -> bool:
+    """Return True if a role reconstructs its data, or leads the study before such a training."""
+    is_study = class_of(role) == "statistics-server" and "measures_numbers" in options_of(role)
+    return is_study or any(map(reconstructs, readings_in(role)))
 
 
 def _reads_conversations(reading: Mapping[str, Any]) -> bool:

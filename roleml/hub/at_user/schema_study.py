@@ -13,6 +13,7 @@ from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.common.options import DIVISION, listed
 from roleml.library.data.common.schema import Input, Schema
 from roleml.library.data.common.strings import key_of, name_of, some
+from roleml.library.data.series.schemas import series_schema
 from roleml.runs.config_reader import find_step, steps_in
 from roleml.runs.statistics.text import describe_incomplete_sites
 from roleml.shared.usage import CommandError
@@ -49,7 +50,7 @@ def study_options(options: Options, min_count: int) -> dict[str, Any]:
             f"a study only describes tables of numbers and categories, so {name!r} needs more; {OWN_SCHEMA}"
         )
     targets = listed(options.get("target"))
-    if not targets:
+    if not targets and options.get("target") is not False:
         raise CommandError(
             f"{options.get('data')} is not on this machine. If the sites have it as a table, name its "
             f"'target', and a study of them finds the columns. For other data, {OWN_SCHEMA}"
@@ -64,7 +65,39 @@ def study_options(options: Options, min_count: int) -> dict[str, Any]:
             study["columns"] = [*study["columns"], *targets]
     if "group" in options and "columns" not in options and options["group"] != options.get("by"):
         study["ignore"] = [*listed(study.get("ignore")), options["group"]]
+    if options.get("horizon") and len(targets) == 1:
+        study["task"] = "regression"
+    if not targets:
+        study = {key: value for key, value in study.items() if key not in ("target", "task")}
+    if "columns" not in options and _series_columns(options):
+        study["ignore"] = [*listed(study.get("ignore")), *_series_columns(options)]
     return study | exact_sum_options(options) | {"min_count": min_count}
+
+
+def study_settings(options: Options) -> dict[str, Any]:
+    """Return the values of `--set` for a training's study. Without labels, the sites keep their scales."""
+    return (
+        {"roles.server.coordinator.options.measures_numbers": False} if options.get("target") is False else {}
+    )
+
+
+def _series_columns(options: Options) -> list[str]:
+    """Return the columns that order series or mark anomalies, and so are not inputs by default."""
+    names = ("series", "time_column", "anomalies") if options.get("window") else ("anomalies",)
+    return [
+        options[name] for name in names if options.get(name) and (name, options[name]) != ("series", "file")
+    ]
+
+
+def with_series_options(schema: Schema, options: Options) -> Schema:
+    """Return the schema of a table's rows as that of a run's samples: see `series_schema`."""
+    window = options.get("window") or 0
+    reconstructs = options.get("target") is False
+    if not window and not reconstructs:
+        return schema
+    return series_schema(
+        schema, window=window, horizon=options.get("horizon") or 0, reconstructs=reconstructs
+    )
 
 
 def exact_sum_options(options: Options) -> dict[str, Any]:
@@ -87,22 +120,25 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
     options = without_empty(options)
     if incomplete := describe_incomplete_sites(study):
         notes.say(f"warning: the study leaves out {incomplete}; a site that lacks an input cannot train")
-    columns = {key_of(name): {**column, "name": name} for name, column in study["columns"].items()}
+    described = study["columns"] | study.get("unmeasured", {})
+    columns = {key_of(name): {**column, "name": name} for name, column in described.items()}
+    has_labels = options.get("target") is not False
 
     def columns_named_in(option: str) -> list[Any]:
         """Return the study's descriptions of the columns that an option names."""
         for name in (name for name in listed(options.get(option)) if key_of(name) not in columns):
             raise CommandError(
-                f"{option!r} names {name!r}, which no site has shown; they have {some(study['columns'])}"
+                f"{option!r} names {name!r}, which no site has shown; they have {some(described)}"
             )
         return [columns[key_of(name)] for name in listed(options.get(option))]
 
     targets = columns_named_in("target")
-    if not targets:
+    if not targets and has_labels:
         raise CommandError(f"name the 'target'; the study has {some(study['columns'])}")
     others = [*(each["name"] for each in targets), *listed(options.get("ignore"))]
     if "columns" not in options:
-        others += [*listed(options.get("by")), *listed(options.get("group"))]
+        others += [*listed(options.get("by")), *listed(options.get("group")), *_series_columns(options)]
+        others += _dates_without_use(described, options)
     left_out = set(map(key_of, others))
     types = {key_of(name): kind for name, kind in options.get("types", {}).items()}
     inputs = []
@@ -114,22 +150,49 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
         if column["lacking"] and "columns" not in options:
             missing_by_sites.setdefault(tuple(column["lacking"]), []).append(column["name"])
             continue
-        found = _column_as_input(column, types.get(key), study["min_count"], notes)
+        found: Input | None = Input(column["name"], column["kind"])
+        if has_labels or column["kind"] == "category":
+            found = _column_as_input(column, types.get(key), study["min_count"], notes)
         if found is not None:
             inputs.append(found)
     for sites, names in missing_by_sites.items():
         notes.add_caveat(Caveat(CaveatKind.COLUMNS_LEFT_OUT, tuple(names), sites))
     if missing_by_sites:
         notes.say("if a column has another name there, use 'rename'; if it is empty, list it in 'columns'")
+    if options.get("horizon"):  # the past of the targets is an input too
+        options = {**options, "task": "regression"}
+        inputs += map(_forecast_target, targets)
     if not inputs:
         raise CommandError(f"the study has no column from which to predict; check 'columns', or {OWN_SCHEMA}")
-    return Schema(
+    if not has_labels:
+        return with_series_options(Schema("regression", inputs=inputs), options).to_dict()
+    of_rows = Schema(
         shape=(sum(each.width for each in inputs),),
         target=[each["name"] for each in targets],
         inputs=inputs,
         samples=targets[0]["all"].get("count", 0),
         **_target_fields(targets, options, study["min_count"], notes),
-    ).to_dict()
+    )
+    return with_series_options(of_rows, options).to_dict()
+
+
+def _dates_without_use(columns: Options, options: Options) -> list[str]:
+    """Return the columns of dates that are not inputs: the time of a series, or all without labels."""
+    dates = [name for name, column in columns.items() if column["kind"] == "date"]
+    is_time_unnamed = options.get("window") and not options.get("time_column")
+    if is_time_unnamed and len(dates) > 1:
+        raise CommandError(f"'time_column' is missing; choose the one that orders the rows: {some(dates)}")
+    return dates if is_time_unnamed or options.get("target") is False else []
+
+
+def _forecast_target(column: Options) -> Input:
+    """Convert a target in a study to an input. Raise CommandError unless the study has its numbers."""
+    if column["kind"] != "number" or not column["all"].get("count"):
+        raise CommandError(
+            f"'horizon' needs numbers to forecast, and the study has none of {column['name']!r}"
+        )
+    mean, std = _mean_and_deviation(column)
+    return Input(column["name"], "number", count=column["all"]["count"], mean=mean, std=std)
 
 
 def _column_as_input(column: Options, given: Any, min_count: int, notes: ShownNotes) -> Input | None:

@@ -18,6 +18,7 @@ from roleml.runs.settings import settings as values_in
 
 #: the options that decide which of a site's rows are in its test part
 _DIVIDING = ("test", "validation", "group", "time_column", "by", "reader", "rename", "missing", "sheet")
+_CUTTING = ("window", "horizon", "series")
 #: The parts are stratified by the labels. A run without these options has the labels of `start_from`.
 _LABELLING = ("target", "task", "classes")
 
@@ -29,7 +30,7 @@ def earlier_checksums(start: Path, options: Mapping[str, Any]) -> dict[str, str]
         return None
     details = Run.read(folder).details
     earlier = details.get(OPTIONS) or {}
-    compared = [*_DIVIDING, *filter(options.get, _LABELLING)]
+    compared = [*_DIVIDING, *_CUTTING, *filter(options.get, _LABELLING)]
     divides_alike = all(earlier.get(name) == options.get(name) for name in compared)
     kinds = [caveat.kind for caveat in RunNotes.read(folder).caveats]
     has_seen_other_parts = CHANGED_SITES in details or CaveatKind.MAY_TEST_ON_TRAINED_ROWS in kinds

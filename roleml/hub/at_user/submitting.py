@@ -32,6 +32,7 @@ from roleml.hub.at_user.schema_study import (
     schema_from_study,
     secure_sum_threshold,
     study_options,
+    study_settings,
 )
 from roleml.hub.at_user.short_form import SAMPLE_ADVICE, simulation_only_note
 from roleml.hub.at_user.shown_notes import ShownNotes
@@ -303,6 +304,7 @@ class Preparation:
             devices = _matching_sites(self.overview(client), draft)
             min_count = max((device.min_count for device in devices), default=1)
             study = draft.as_study(study_options(draft.options, min_count))
+            study = replace(study, settings=study_settings(draft.options))
             number = _queue_first_run(client, study.submission())
             self._say(
                 f"run {number} is a study of the sites' columns, categories and scales; the training "

@@ -14,6 +14,7 @@ from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.sent_weights import sent_pretrained_folder
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.json_values import plain
+from roleml.shared.collections.nested import value_at
 from roleml.shared.replacing import replace_text, replacing
 
 
@@ -24,10 +25,10 @@ def keep_personal_model(roles: Iterable[Any], folder: Path, config: Mapping[str,
     """
     for role in roles:
         if is_instance_by_name(role, "roleml.library.trainers.base", "BaseModelMaintainer"):  # needs NumPy
-            role.on_personal_model = partial(_write_model, folder, config, short)
+            role.on_personal_model = partial(_write_model, role, folder, config, short)
 
 
-def _write_model(folder: Path, config: Mapping[str, Any], short: Any, model: Any) -> None:
+def _write_model(role: Any, folder: Path, config: Mapping[str, Any], short: Any, model: Any) -> None:
     """Write the files that `federated.load` needs, and name their folder in the site's own log."""
     from roleml.experiments.short_form.earlier.stored_model import describe_configured_model  # needs NumPy
     from roleml.library.recorder.model_file import write_npz
@@ -43,4 +44,8 @@ def _write_model(folder: Path, config: Mapping[str, Any], short: Any, model: Any
             copy = shutil.copytree(pretrained, folder.absolute() / "pretrained", dirs_exist_ok=True)
             description["model"]["arguments"]["name"] = str(copy)
         replace_text(folder / PREDICTOR, json.dumps(description, indent=1, default=plain) + "\n")
+        if value_at(description, "schema", "reconstructs"):
+            from roleml.library.prediction.calibration import OWN, Calibration, write_calibrations
+
+            write_calibrations(folder, {OWN: Calibration.measure(model, role.dataset().dataset.data)})
     sys.stderr.write(f"this site's personal model is in {folder}\n")  # a logger would send the line

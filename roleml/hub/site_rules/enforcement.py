@@ -19,6 +19,7 @@ from roleml.hub.site_rules.proposal import (
     columns_in,
     data_at,
     readings_in,
+    reconstructs,
 )
 from roleml.hub.site_rules.readers_and_tests import NO_EXACT_SCORES, READER_SEES_ALL, is_model_test
 from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum, Requirements
@@ -47,6 +48,7 @@ def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
 
     `digest` names the run in the ledger.
     """
+    _refuse_false_record_privacy(run)
     checks: dict[str, Callable[[DeviceSettings, Proposal], Iterator[str]]] = {
         "columns": _column_objections,
         "epsilon": lambda *_: islice(_budget_objections(settings, run, digest), 1),
@@ -63,6 +65,15 @@ def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
             rule_by_objection.setdefault(text, rule)
     if rule_by_objection:
         raise ValueError(ALSO.join(f"its rule {rule!r} {text}" for text, rule in rule_by_objection.items()))
+
+
+def _refuse_false_record_privacy(run: Proposal) -> None:
+    """Raise ValueError for DP-SGD on samples in which one row has more effect than the noise hides."""
+    for role in (role for role in run.own if is_class(role, "record-trainer")):
+        if any(reading.get("window") or reconstructs(reading) for reading in readings_in(role)):
+            raise ValueError(
+                "record-level DP cannot protect a row in windows or in its own scales; use client-level DP"
+            )
 
 
 def require_secure_sum(settings: DeviceSettings, run: Proposal) -> None:
@@ -84,7 +95,7 @@ def _column_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]
             return
         renamed = reading.get("rename") if isinstance(reading.get("rename"), Mapping) else {}
         original = {key_of(new): old for old, new in (renamed or {}).items() if isinstance(new, str)}
-        used_otherwise = set(columns_in({**reading, "group": None})[0])
+        used_otherwise = set(columns_in({**reading, "group": None, "series": None})[0])
         for name in columns_in(reading)[0]:
             spellings = [name, original.get(key_of(name), name)]
             objection = _objection_to_column(spellings, rules, only_groups=name not in used_otherwise)
@@ -98,7 +109,7 @@ def _objection_to_column(spellings: list[str], rules: list[Columns], *, only_gro
     Args:
         spellings: the column's name in the run, and its name before `rename`.
         rules: all rules `columns` for its table.
-        only_groups: True if the run names the column in `group`, and nowhere else.
+        only_groups: True if the run names the column in `group` or `series`, and nowhere else.
     """
     from roleml.library.data.common.strings import key_of  # needs NumPy, as data do
 

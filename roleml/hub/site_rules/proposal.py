@@ -28,7 +28,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.units import counted
 
 #: the options of data that name columns
-_COLUMNS = ("target", "columns", "text", "files", "group", "time_column", "by")
+_COLUMNS = ("target", "columns", "text", "files", "group", "series", "time_column", "by", "anomalies")
 DEFAULT_BATCH_SIZE = 32
 #: the first argument of the constructors `data` and `columns`, `table`, and `images`
 SOURCES = ("source", "file", "folder")
@@ -209,10 +209,21 @@ def data_at(value: Any, data: Mapping[str, str]) -> dict[str, str]:
     }
 
 
+def reconstructs(reading: Mapping[str, Any]) -> bool:
+    """Return True if the options of data ask for learning without labels."""
+    has_such_schema = value_at(reading, "schema", "reconstructs")
+    has_unlabelled_windows = reading.get("window") and reading.get("target") is False
+    return bool(
+        has_such_schema or has_unlabelled_windows or reading.get("reconstruct") or reading.get("anomalies")
+    )
+
+
 def columns_in(reading: Mapping[str, Any]) -> tuple[list[str], bool]:
     """Return the columns that the options of data name, and True if the run uses no others."""
     schema = reading.get("schema")
-    named = [reading.get(option) for option in _COLUMNS]
+    named = [
+        reading.get(option) for option in _COLUMNS if (option, reading.get(option)) != ("series", "file")
+    ]
     inputs = [value_at(each, "name") for each in value_at(schema, "inputs") or ()]
     names = [
         str(name)

@@ -6,8 +6,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from roleml.library.data.common.reader_tools import Array
+from roleml.library.data.common.reader_tools import Array, blocks
 from roleml.library.data.data import Data
+from roleml.library.data.series.baselines import area_under_curve, error_scores
+from roleml.library.data.series_data import SeriesData
 from roleml.library.models.arrays import is_image_shape, one_hot_axis_of
 
 #: A class is rare below this share of an average class: with two classes, below 20% of the samples.
@@ -22,13 +24,15 @@ class Baseline(NamedTuple):
 
 
 def baseline_of(data: Data, part: str, model: Any = None) -> Baseline | None:
-    """Score a baseline that always predicts the most common training label, or the training mean.
+    """Score a baseline that always predicts the most common training label, the mean, or the last value.
 
     `part` names the split to score, such as "test". Return None if that split or the training split is
     empty, or if the task is not classification, multilabel or regression. The run's `model` tells whether
     a vector of labels stands for one class.
     """
     schema = data.schema
+    if isinstance(data, SeriesData) and schema.target_shape:
+        return _baseline_of_series(data, part) if data.size(part) else None
     y = data.targets.y
     train = y[data.indices("train")]
     tested = y[data.indices(part)]
@@ -63,6 +67,22 @@ def baseline_of(data: Data, part: str, model: Any = None) -> Baseline | None:
         errors = errors.reshape(-1, 1)
     scores |= {"mae": np.abs(errors).mean(), "rmse": np.sqrt(np.square(errors).mean(axis=0)).mean()}
     return Baseline("the mean of the training part", {name: float(score) for name, score in scores.items()})
+
+
+def _baseline_of_series(data: SeriesData, part: str) -> Baseline | None:
+    """Score a forecast that repeats the last value, or a reconstruction that is the client's mean."""
+    indices = data.indices(part)
+    in_blocks = blocks(indices, 128)
+    if data.forecasts is not None:
+        return Baseline("the last value", error_scores(map(data.forecasts.last_value_errors, in_blocks)))
+    if data.options.normalize is False or any(column.kind != "number" for column in data.schema.inputs):
+        return None  # only standardised numbers have the mean 0
+    inputs = map(data.silenced().share(part).take_inputs, in_blocks)
+    if data.marks is None:
+        return Baseline("the client's mean", error_scores(x.reshape(-1, 1) for x in inputs))
+    scores = np.concatenate([np.square(x).reshape(len(x), -1).mean(axis=1) for x in inputs])
+    auc = area_under_curve(scores, data.marks[indices])
+    return None if auc is None else Baseline("the client's mean", {"auc": auc})
 
 
 def _baseline_of_images(data: Data, part: str, one_hot_axis: int | None) -> Baseline | None:

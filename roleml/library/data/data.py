@@ -36,6 +36,8 @@ from roleml.library.data.common.source import Source
 from roleml.library.data.divided_data import Data, read_streams, with_unread_streams
 from roleml.library.data.in_python.streams import SLOW_STREAM, UnreadStreamsError, divides_anew
 from roleml.library.data.reader_choice import divides_by_labels, open_source
+from roleml.library.data.series.options import check_series_options
+from roleml.library.data.series_data import divide
 from roleml.library.floors import floors
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -191,6 +193,7 @@ def _read_in_one_way(
                 raise ValueError(f"the data are already read and divided; pass {name!r} to 'read'")
     else:
         options = DataOptions.checked(arguments)
+        check_series_options(options)
         is_path = isinstance(source, str | os.PathLike)
         name = os.fspath(source) if is_path else "the data"
         read_key = [token, reader_token, *(getattr(options, option) for option in _READ_OPTIONS)]
@@ -219,7 +222,7 @@ def _read_in_one_way(
         division_key = {key: value for key, value in vars(options).items() if key not in _BATCH_OPTIONS}
         parts = decisions.get("parts")
         data = _data_cache.get(
-            samples, [division_key, stored_decisions], lambda: Data(name, samples, options, parts)
+            samples, [division_key, stored_decisions], lambda: divide(name, samples, options, parts)
         )
         if samples.may_change:  # such data may have to be read again
             data._given = source

@@ -83,7 +83,7 @@ class Data:
         self.name = name
         self.source = source
         self.options = options
-        self.targets = targets = Targets(name, source, options)
+        self.targets = targets = self._read_targets()
         self.warnings = [*source.warnings, *targets.warnings]
         self._division_error: tuple[str, str] | None = None
         #: for datasets and streams: the object or path that `read` has got
@@ -445,6 +445,9 @@ class Data:
     def __deepcopy__(self, _: Any) -> Data:
         """Return this object itself instead of a copy."""
         return self  # data never change, and configurations are copied for each client
+
+    def _read_targets(self) -> Targets:
+        return Targets(self.name, self.source, self.options)
 
     def _assign_samples(self) -> Parts:
         """Assign each sample to the training, validation or test split, and to a client.

@@ -14,14 +14,16 @@ import numpy as np
 from roleml.core.logs import warn_once
 from roleml.library.data.common.batch_transform import BatchTransform
 from roleml.library.data.common.options import DataOptions
-from roleml.library.data.common.reader_tools import Array
+from roleml.library.data.common.reader_tools import LEFT_OUT, Array
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import some
 from roleml.library.data.reader_choice import open_source, read_for_prediction
+from roleml.library.data.series.window_source import WindowSource
 from roleml.library.data.tables.far_values import column_scales
 from roleml.library.data.tables.formats import FORMATS, as_rows
 from roleml.library.data.tables.survey import Style
+from roleml.library.data.tables.table_source import TableSource
 from roleml.library.models.conversations import as_prompt_rows
 from roleml.shared.importing import as_definition
 
@@ -84,11 +86,17 @@ class Preparation:
 
         If `size` is None, yield a single array.
         """
-        schema = {**self.schema.to_dict(), "styles": self.styles}
-        options = replace(
-            self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
-        )
-        options = replace(options, group=None, time_column=None, reader=None)
+        if self.schema.reconstructs:
+            raise ValueError(
+                "each client scales the inputs of a reconstruction in its own way; use 'predict'"
+            )
+        if self.schema.window:
+            windows = self.read_series(samples)
+            yield from map(
+                self.checked_encoder(windows), _slices(np.flatnonzero(windows.parts != LEFT_OUT), size)
+            )
+            return
+        options = self._options_for_new_samples()
         transform = BatchTransform(self.schema, "test", options)
         if isinstance(samples, Iterator):
             samples = list(samples)
@@ -131,10 +139,7 @@ class Preparation:
             )
         if source.noun != "rows" and self.schema.inputs and self.schema.shape:
             raise ValueError(f"the model was trained on a table; pass rows with {self._columns_text}")
-        take = self.encoder(source)
-        far_values = source.far_value_warnings(column_scales(self.schema.inputs))
-        for warning in (*source.prediction_warnings(), *getattr(take, "warnings", []), *far_values):
-            warn_once(logger, warning)
+        take = self.checked_encoder(source)
         channels = 1 if options.grey else 3
         for x in map(take, _slices(np.arange(len(source.parts)), size)):
             if self.of_files and (x.ndim != 4 or x.shape[1] != channels):
@@ -144,6 +149,62 @@ class Preparation:
                 )
             yield transform(x)
 
+    def checked_encoder(self, source: Source, schema: Schema | None = None) -> Callable[[Array], Array]:
+        """Return the `encoder` for new samples, and log their warnings. `schema` has other scales."""
+        take = self.encoder(source) if schema is None else source.encoder(schema, self.options)
+        far_values = source.far_value_warnings(column_scales(self.schema.inputs))
+        for warning in (*source.prediction_warnings(), *getattr(take, "warnings", []), *far_values):
+            warn_once(logger, warning)
+        return take
+
+    def _options_for_new_samples(self) -> DataOptions:
+        """Return the options that read all rows, without labels, clients and splits."""
+        schema = {**self.schema.to_dict(), "styles": self.styles}
+        options = replace(
+            self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
+        )
+        return replace(options, group=None, time_column=None, reader=None, anomalies=None)
+
+    def series_reading(self, samples: Any) -> tuple[Any, DataOptions]:
+        """Return new rows for a model of windows or of reconstruction, and the options that read them.
+
+        A bare array has no columns for series and times, so it is one series in its given order.
+        """
+        samples = self.apply_reader(list(samples) if isinstance(samples, Iterator) else samples)
+        options = replace(self._options_for_new_samples(), horizon=None, stride=None)
+        if _is_matrix(samples):
+            return self._as_table(samples), replace(options, series=None)
+        trained = self.options
+        by = trained.by if isinstance(trained.by, str | bool) else None  # an array is of the training's rows
+        if self.schema.window:
+            has_groups = isinstance(trained.group, str) and not trained.holds_out_clients
+            group = trained.group if has_groups else None
+            options = replace(options, group=group, time_column=trained.time_column)
+        return as_rows(samples), replace(options, by=by)
+
+    def read_series(self, samples: Any) -> TableSource:
+        """Read the rows of `series_reading`. A sample ends at each row whose `parts` is not `LEFT_OUT`.
+
+        Raises:
+            ValueError: the samples are not a table, lack a column, or have no whole window.
+        """
+        samples, options = self.series_reading(samples)
+        try:
+            source = open_source(samples, options, loads_as_released=True)
+        except ValueError:
+            if not options.by:
+                raise
+            # the rows of one client need no column that names it
+            source = open_source(samples, replace(options, by=None), loads_as_released=True)
+        if not isinstance(source, TableSource) or source.noun not in ("rows", "windows"):
+            raise ValueError(f"the model was trained on a table; pass rows with {self._columns_text}")
+        error = source.inputs_error("the table")
+        if error:
+            raise ValueError(error)
+        if isinstance(source, WindowSource) and source.has_unanswered_end():
+            warn_once(logger, "the latest rows of a series follow a gap, and are too few for an answer")
+        return source
+
     def _as_table(self, samples: Any) -> Any:
         """Convert new samples to a form that the table reader accepts, so that they are scaled as in
         training.
@@ -152,8 +213,7 @@ class Preparation:
         row.
         """
         inputs = self.schema.inputs
-        is_list = isinstance(samples, list) and samples and isinstance(samples[0], list)
-        if not (is_list or isinstance(samples, np.ndarray)) or not self.schema.shape:
+        if not _is_matrix(samples) or not self.schema.shape:
             return as_rows(samples)
         rows = np.array(samples, object)
         if rows.shape[1:] != (len(inputs),):
@@ -171,6 +231,12 @@ class Preparation:
     def _shape_text(self) -> str:
         """The expected input shape for error messages, such as "(samples, 3, 32, 32)"."""
         return f"({', '.join(['samples', *map(str, self.schema.shape)])})"
+
+
+def _is_matrix(samples: Any) -> bool:
+    """Return True for an array or a list of lists, whose columns have no names."""
+    is_list = isinstance(samples, list) and bool(samples) and isinstance(samples[0], list)
+    return is_list or isinstance(samples, np.ndarray)
 
 
 def _is_existing_path(value: Any) -> bool:

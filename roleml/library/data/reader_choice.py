@@ -50,6 +50,7 @@ from roleml.library.data.in_python.streams import (
     with_stored_streams,
 )
 from roleml.library.data.readers import READERS, reader_of
+from roleml.library.data.series.cutting import cut_windows
 from roleml.library.data.splits.holdout import drop_samples_without_group_or_time
 from roleml.library.data.splits.site_rules import refuse_column_rule
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
@@ -185,6 +186,8 @@ def open_source(
             "loader_workers", "is for images, and for datasets and loaders with a length; remove it"
         )
     drop_samples_without_group_or_time(samples, given)
+    if options.window:
+        samples = cut_windows(samples, given)
     samples.warnings += [each for each in warnings if each != _UNUSED_IMAGES or not samples.files]
     samples.held_out_warning = samples.held_out_warning or warning_for_names(listed_paths or pieces)
     if _has_splits(source) and not any(map(_has_splits, source)):

@@ -10,6 +10,7 @@ import numpy as np
 from roleml.library.analytics.search import LARGEST
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.data import Data
+from roleml.library.data.series.window_source import WindowSource, input_rows
 from roleml.library.data.splits.targets import positions
 from roleml.library.data.tables.table_source import TableSource
 from roleml.library.data.tables.unread import category_caveat_kind, is_large_share
@@ -19,6 +20,8 @@ from roleml.library.trees.problem import Problem
 def left_out_caveats(data: Data) -> list[Caveat]:
     """Return a caveat if a large share of the samples is not tested, for example for lack of a label."""
     total = len(data.source.parts)
+    if isinstance(data.source, WindowSource):  # not each row ends a window
+        total = int(np.count_nonzero(data.source.parts >= 0))
     return [Caveat(CaveatKind.SAMPLES_LEFT_OUT)] if is_large_share(total - data.size("all"), total) else []
 
 
@@ -30,7 +33,7 @@ def column_caveats(data: Data, client: int | str | None, trees: Problem | None) 
     if not isinstance(data.source, TableSource):
         return []
     table = data.source.table
-    rows = data.indices("all", client)
+    rows = input_rows(data.source, data.indices("all", client))
     columns = defaultdict[CaveatKind, list[str]](list)
     for feature in data.schema.inputs:
         column = table.columns[feature.name]

@@ -136,5 +136,5 @@ class ScoreCollector(TermServer):
         if "rmse" in self._scores:
             baseline = Tally(self._scores).add_terms(total).baseline_rmse()
             if baseline is not None:
-                result[f"test_rmse{OF_BASELINE}"] = baseline
+                result.setdefault(f"test_rmse{OF_BASELINE}", baseline)  # a forecast has its own
         return {**result, "classes": self._classes, "by_client": by_client}

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from roleml.library.frameworks.base import Framework
+from roleml.library.frameworks.input_scaling import standardised_columns
 from roleml.library.frameworks.stored_code import MissingCodeError, completed, without_objects
 from roleml.library.frameworks.target_scaling import scale_argument
 from roleml.library.frameworks.trial import TRAINING_OPTIONS, Arguments, Trial
@@ -16,6 +17,8 @@ from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED
 
+#: the most units in the middle layer of the autoencoder that `mlp` is by default
+_WIDEST_BOTTLENECK = 16
 _OF_TRAINING = ("fit", "evaluate", "device", "num_threads")
 #: Python also imports folders and files with names such as `run-1`
 _IMPORTABLE = re.compile(r"[^/]+\.[^\W\d]\w*(#\w+)?")
@@ -55,7 +58,7 @@ class OwnClass(Framework):
                 )
         arguments = trial.factory_arguments(cls) | trial.training_arguments
         if takes_task:
-            if trial.data is not None and trial.data.targets.y.ndim > 2:
+            if trial.data is not None and trial.data.targets.y.ndim > 2 and not trial.schema.target_shape:
                 raise option_error(
                     "model", f"is {name}, which cannot predict masks or images; use a torch module"
                 )
@@ -93,6 +96,21 @@ class _BuiltIn(OwnClass):
 class Perceptron(_BuiltIn):
     protects_records = False
     has_certain_task = True
+
+    def wrap(self, trial: Trial) -> Arguments:
+        schema = trial.schema
+        defaults: Arguments = {}
+        if schema.reconstructs:
+            narrowest = min(max(schema.outputs // 3, 1), _WIDEST_BOTTLENECK)
+            defaults = {"hidden": [64, narrowest, 64], "bottleneck": True}
+        if schema.horizon:
+            trial.refuse({"scale_target"}, "on mlp, which forecasts in the scale of each window")
+            standardised = standardised_columns(trial)
+            targets = schema.inputs[-len(schema.target) :]
+            means = [column.mean if column in standardised else 0.0 for column in targets]
+            deviations = [(column.std or 1.0) if column in standardised else 1.0 for column in targets]
+            defaults = {"relative": {"steps": schema.window, "scale": [means, deviations]}}
+        return defaults | super().wrap(trial)
 
 
 class LeNet(_BuiltIn):

@@ -33,6 +33,11 @@ def scale_for_own_loop(
     if scale is None:
         return {}
     has_images = trial.data is not None and trial.data.targets.y.ndim > 2
+    if len(trial.schema.target_shape) > 1:  # a last layer cannot absorb a scale for each step and target
+        trial.refuse(
+            {"scale_target"} if trial.options.scale_target else (), "on a forecast of several targets"
+        )
+        return {}
     is_unknown = scale == [[0.0] * trial.schema.outputs, [1.0] * trial.schema.outputs]  # as after a survey
     absorbed = absorbed_scale_of(trial.specimen.example)
     has_absorbed = absorbed is not None and trial.earlier is None and len(absorbed[0]) == trial.schema.outputs

@@ -20,7 +20,7 @@ def target_scaling_notes(
     A model with a standardised target also gets a note on its export.
     """
     scales = getattr(model, "scales_target", None)
-    if scales is None or trial.schema.task != "regression":
+    if scales is None or trial.schema.task != "regression" or trial.schema.reconstructs:
         return
     if scales:
         yield "to export the model with the scale of its target, see docs/train/predict.md"

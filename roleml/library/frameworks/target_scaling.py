@@ -37,6 +37,10 @@ def choose_output_scale(trial: Trial, *, is_torch_module: bool) -> Scale | None:
         trial.refuse({"scale_target"}, f"on the task {trial.schema.task}")
         return None
 
+    if trial.schema.reconstructs:
+        trial.refuse({"scale_target"}, "on a reconstruction, whose targets are its scaled inputs")
+        return None
+
     # 1. A resumed run keeps its guess.
     stored = trial.stored
     if "scale" in stored and options.scale_target is None and not options.script:

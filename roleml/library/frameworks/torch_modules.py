@@ -8,6 +8,8 @@ from dataclasses import replace
 from functools import cache
 from typing import Any
 
+import numpy as np
+
 from roleml.core.actor import rng_state
 from roleml.library.data.data import Data
 from roleml.library.frameworks.arguments import STEP_ARGUMENTS, Argument, for_predicting
@@ -19,6 +21,7 @@ from roleml.library.frameworks.remarks import label_warnings
 from roleml.library.frameworks.specimens import Instance
 from roleml.library.frameworks.stored_code import is_plain_name
 from roleml.library.frameworks.target_scaling import (
+    Scale,
     lacks_scale_of_pixels,
     may_guess_from_outputs,
     scale_argument,
@@ -335,6 +338,8 @@ def _scale_arguments(trial: Trial, tried: Callable[[], Any]) -> Arguments:
     scale = scale_argument(trial, is_torch_module=True)
     if not scale or _is_rescaled(trial.specimen.example):
         return scale
+    if len(trial.schema.target_shape) > 1 and not tried().has_flat_outputs:
+        return _scale_of_several_forecasts(trial, scale["scale"], tried())
     if trial.options.scale_target and not tried().can_scale_target:
         raise option_error(
             "scale_target",
@@ -348,6 +353,13 @@ def _scale_arguments(trial: Trial, tried: Callable[[], Any]) -> Arguments:
     if trial.earlier is None and tried().can_scale_target and scales_own_outputs(trial, tried()):
         return {}
     return scale
+
+
+def _scale_of_several_forecasts(trial: Trial, scale: Scale, model: Any) -> Arguments:
+    """Return the argument `scale` for outputs `(batch, horizon, targets)`, in the shape of one sample's."""
+    if may_guess_from_outputs(trial) and predicts_unscaled_target(trial, model):
+        return {}
+    return {"scale": np.reshape(scale, (2, *trial.schema.target_shape)).tolist()}
 
 
 def _unambiguous_batch_size(data: Data, minimum: int) -> int:

@@ -188,6 +188,10 @@ class Trial:
         if len(shape) == 3:
             sizes |= dict.fromkeys(("channels", "in_channels", "num_channels"), shape[0])
         sizes |= dict.fromkeys(_INPUT_PARAMETERS, math.prod(shape))
+        if self.schema.window:
+            sizes |= {"window": self.schema.window, "columns": shape[-1], "input_size": shape[-1]}
+        if self.schema.horizon:
+            sizes["horizon"] = self.schema.horizon
         if self.is_raw:  # a sequence need not have all tags, or the same length as others
             knows_outputs = self.data is not None and self.data.targets.y.ndim == 1 and self.schema.outputs
             if not knows_outputs:

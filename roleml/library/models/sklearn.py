@@ -20,6 +20,7 @@ from sklearn.neural_network import MLPClassifier, MLPRegressor
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.data_errors import label_message, width_message
 from roleml.library.models.observed import Observe, ObservedBatch
+from roleml.library.models.relative_windows import RelativeWindows
 from roleml.shared.errors import option_error
 
 Array = npt.NDArray[Any]
@@ -54,6 +55,8 @@ class MLPClassifierModel:
     # the values for pickled models that lack them
     __task = "classification"
     __scale: Array = np.array([0.0, 1.0])
+    __relative: RelativeWindows | None = None
+    __linear_layer: int | None = None
 
     def __init__(
         self,
@@ -67,6 +70,8 @@ class MLPClassifierModel:
         seed: int = 0,
         task: str = "classification",
         scale: Sequence[Sequence[float]] | None = None,
+        relative: Mapping[str, Any] | None = None,
+        bottleneck: bool = False,
     ) -> None:
         """Create a multi-layer perceptron with seeded random weights.
 
@@ -80,6 +85,9 @@ class MLPClassifierModel:
             seed: the seed for the initial weights.
             task: `classification`, `regression` or `multilabel`.
             scale: the means and deviations of a regression's targets. The network learns standardised ones.
+            relative: for a forecast, the arguments of `RelativeWindows`. The network then learns the change
+                from the last value, and begins by predicting none.
+            bottleneck: leave out the activation of the narrowest hidden layer, as an autoencoder needs.
         """
         if task not in ("classification", "regression", "multilabel"):
             raise option_error("task", f"is {task!r}; write classification, regression or multilabel")
@@ -95,6 +103,14 @@ class MLPClassifierModel:
             _new_estimator(n_features, n_classes, tuple(hidden), momentum, l2, seed % 2**32, task)
         )
         self._estimator.learning_rate_init = lr
+        if task != "regression" and (relative or bottleneck):
+            raise option_error("relative" if relative else "bottleneck", "is for a regression; remove it")
+        if relative:
+            self.__relative = RelativeWindows(**relative)
+            self._estimator.coefs_[-1][...] = 0
+            self._estimator.intercepts_[-1][...] = 0
+        if bottleneck and len(hidden) > 1:
+            self.__linear_layer = 1 + int(np.argmin(hidden))
         #: the last change of each parameter; None before the first step
         self._velocities: list[Array] | None = None
 
@@ -184,28 +200,36 @@ class MLPClassifierModel:
     def __loss_and_gradients(self, x: Array, y: Array) -> tuple[float, list[Array]]:
         """Return a batch's summed loss, and the gradients of its mean loss: all weights, then all biases."""
         estimator = self._estimator
-        inputs, z = _forward(estimator, x)
+        x, mean, deviation = self.__standardise(x)
+        inputs, z = _forward(estimator, x, self.__linear_layer)
         if self.__task == "classification":
             loss, delta = _cross_entropy(z, y)
         else:
-            loss = self.__summed_loss(self.__outputs(z), y)
-            mean, deviation = self.__scale
+            loss = self.__summed_loss(self.__outputs(z, mean, deviation), y)
             if self.__task == "multilabel":
                 delta = expit(z) - y
             else:
                 delta = (z - (y - mean) / deviation) / z.shape[1]
+            if self.__relative is not None:  # else an almost constant window would outweigh all others
+                delta *= deviation**2 / np.mean(deviation**2, axis=0)
         penalty = 0.0
         if estimator.alpha:
             penalty = estimator.alpha / 2 * sum(np.vdot(weight, weight) for weight in estimator.coefs_)
-        gradients = _backpropagate(estimator, inputs, delta.astype(z.dtype, copy=False))
+        gradients = _backpropagate(estimator, inputs, delta.astype(z.dtype, copy=False), self.__linear_layer)
         if self.__task == "regression":
             norm = math.sqrt(sum(np.square(gradient, dtype=float).sum() for gradient in gradients))
             gradients = [gradient / max(norm / _LARGEST_GRADIENT, 1.0) for gradient in gradients]
         return float(loss + penalty), gradients
 
-    def __outputs(self, z: Array) -> Array:
-        """Convert the last layer's raw outputs `z` to multilabel probabilities, or to the target's units."""
+    def __standardise(self, x: Array) -> tuple[Array, Array, Array]:
+        """Return the network's inputs for a flat batch, and the offset and the factor of its raw outputs."""
+        if self.__relative is not None:
+            return self.__relative.standardise(x, self.n_classes)
         mean, deviation = self.__scale
+        return x, mean, deviation
+
+    def __outputs(self, z: Array, mean: Array, deviation: Array) -> Array:
+        """Convert the last layer's raw outputs `z` to multilabel probabilities, or to the target's units."""
         z = z.astype(np.float64)
         if self.__task == "multilabel":
             return np.asarray(expit(z))
@@ -267,7 +291,8 @@ class MLPClassifierModel:
     def scores(self, x: Array) -> Array:
         """Return the probabilities of the classes, or the predicted numbers, of shape `(b, n_classes)`."""
         if self.__task != "classification":
-            return self.__outputs(_forward(self._estimator, self._flat(x))[1])
+            x, mean, deviation = self.__standardise(self._flat(x))
+            return self.__outputs(_forward(self._estimator, x, self.__linear_layer)[1], mean, deviation)
         probabilities: Array = self._estimator.predict_proba(self._flat(x)).astype(np.float64)
         probabilities /= probabilities.sum(axis=1, keepdims=True)  # float32 rows add up to 1 only roughly
         return probabilities
@@ -327,12 +352,15 @@ class MLPClassifierModel:
         return np.asarray(x, dtype=np.float32).reshape(len(x), -1)
 
 
-def _forward(estimator: Any, x: Array) -> tuple[list[Array], Array]:
-    """Run a perceptron on the batch `x`. Return each layer's inputs, and the last layer's raw outputs."""
+def _forward(estimator: Any, x: Array, linear_layer: int | None = None) -> tuple[list[Array], Array]:
+    """Run a perceptron on the batch `x`. Return each layer's inputs, and the last layer's raw outputs.
+
+    The inputs of the layer with the number `linear_layer` have no activation.
+    """
     inputs = list[Array]()
     z = x
     for weight, bias in zip(estimator.coefs_, estimator.intercepts_, strict=True):
-        inputs.append(np.maximum(z, 0) if inputs else x)
+        inputs.append(z if len(inputs) in (0, linear_layer) else np.maximum(z, 0))
         z = inputs[-1] @ weight + bias
     return inputs, z
 
@@ -351,7 +379,9 @@ def _cross_entropy(logits: Array, y: Array) -> tuple[float, Array]:
     return -np.log(np.clip(likelihoods, EPSILON, 1 - EPSILON)).sum(dtype=np.float64), outputs - one_hot
 
 
-def _backpropagate(estimator: Any, inputs: list[Array], delta: Array) -> list[Array]:
+def _backpropagate(
+    estimator: Any, inputs: list[Array], delta: Array, linear_layer: int | None = None
+) -> list[Array]:
     """Return a perceptron's mean gradients for a batch: those of all weights, then of all biases.
 
     `inputs` has each layer's inputs. `delta` is the loss's gradient with respect to the last layer's outputs.
@@ -368,7 +398,8 @@ def _backpropagate(estimator: Any, inputs: list[Array], delta: Array) -> list[Ar
         bias_gradients.insert(0, delta.sum(axis=0) / size)
         if layer:
             delta = delta @ weights[layer].T
-            delta[inputs[layer] == 0] = 0
+            if layer != linear_layer:
+                delta[inputs[layer] == 0] = 0
     return weight_gradients + bias_gradients
 
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any
 
 import numpy as np
@@ -16,14 +17,19 @@ from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.strings import key_of, some
+from roleml.library.data.data import read
 from roleml.library.data.in_python.data_modules import samples_to_predict
 from roleml.library.data.in_python.dataset_items import new_batches
 from roleml.library.data.preparation import Preparation
+from roleml.library.data.series.reconstruction import anomaly_scores
+from roleml.library.data.series_data import SeriesData
 from roleml.library.data.tables.formats import as_cell, grid_of
 from roleml.library.models.arrays import as_array, as_labels
 from roleml.library.models.turns import keep_on_device
+from roleml.library.prediction.calibration import OWN, Calibration, has_scores
 from roleml.library.prediction.client_weights import WHERE_SITES_KEEP_MODELS
 from roleml.library.prediction.sample_order import follows_order_of_samples
+from roleml.library.prediction.series import NewSeries
 from roleml.library.trees.forest import Forest
 from roleml.shared.suggestions import did_you_mean
 
@@ -41,6 +47,11 @@ class Predictor:
     A `partial` model, as that of FedBN, does not predict: only the clients have trained some of its layers.
     A model of soft labels predicts such shares, or without `keeps_shares` the largest one's class.
     """
+
+    calibrations: Mapping[str, Calibration] = MappingProxyType({})
+    """For a model of reconstruction, each client's `scales` and `threshold` by its name."""
+    threshold: float | None = None
+    """The score above which `predict` flags an anomaly. By default, each client has its own."""
 
     def __init__(
         self, model: Any, preparation: Preparation | None, *, partial: bool = False, keeps_shares: bool = True
@@ -77,6 +88,12 @@ class Predictor:
         return self.preparation.schema.task == "text" and self.preparation.schema.conversations
 
     @property
+    def answers_by_row(self) -> bool:
+        """True for a model of windows or of reconstruction, whose answers name their rows."""
+        schema = None if self.preparation is None else self.preparation.schema
+        return schema is not None and bool(schema.window or schema.reconstructs)
+
+    @property
     def _predicts_one_class(self) -> bool:
         return bool(getattr(self._model, "predicts_one_class", False))
 
@@ -85,7 +102,13 @@ class Predictor:
 
         If the outputs of a torch module are neither, return those of each sample, with lists for tensors.
         A language model that has learnt answers returns its answer to each prompt, row or list of messages.
+
+        A model of windows returns a dict for each row that ends a whole window, sorted by series and time.
+        It has the `row` from 0, its `series` and `time`, and the `prediction`. A model of reconstruction has
+        a `score`, a `threshold` and the flag `anomaly` instead of the prediction.
         """
+        if self.answers_by_row:
+            return [answer for answers, _ in self.answer_blocks(samples) for answer in answers]
         if self.gives_answers:
             preparation = self._preparation()
             blocks = preparation.blocks(samples, preparation.options.batch_size)
@@ -107,7 +130,7 @@ class Predictor:
         return self.scores(samples)
 
     def scores(self, samples: Any) -> Array:
-        """Return the probabilities of the classes, or the predicted numbers."""
+        """Return the probabilities of the classes, the predicted numbers, or the anomaly scores."""
         return np.concatenate(list(self.score_blocks(samples)))
 
     def score_blocks(self, samples: Any) -> Iterator[Array]:
@@ -120,6 +143,10 @@ class Predictor:
             yield (self._model.predict_proba if self.classes else self._model.predict)(samples)
             return
         preparation = self._preparation()
+        if self.answers_by_row:
+            series = NewSeries(preparation, samples, self.calibrations)
+            yield from (self._series_scores(x, at[0]) for at, x in series.blocks(_block_size(preparation)))
+            return
         samples = samples_to_predict(samples)
         step, schema, done = preparation.options.batch_size, preparation.schema, 0
         if preparation.options.raw:
@@ -127,10 +154,68 @@ class Predictor:
                 yield self._checked(as_array(self._model.scores(x)), size, schema, done)
                 done += size
             return
-        batches = min(_BLOCK_BATCHES, _BLOCK_NUMBERS // (step * math.prod(schema.shape)))
-        for x in preparation.blocks(samples, step * max(1, batches)):
+        for x in preparation.blocks(samples, _block_size(preparation)):
             yield self._block(x, schema, step, done)
             done += len(x)
+
+    def answer_blocks(self, samples: Any) -> Iterator[tuple[list[dict[str, Any]], Array | None]]:
+        """Yield the result of `predict` in blocks with their `scores`, if the model `answers_by_row`."""
+        preparation = self._preparation()
+        series = NewSeries(preparation, samples, self.calibrations)
+        for indices, x in series.blocks(_block_size(preparation)):
+            scores = self._series_scores(x, indices[0]) if has_scores(self._model) else None
+            if scores is None:
+                answers = [{"prediction": each} for each in _rows(self._model.outputs(x), len(x))]
+            elif preparation.schema.reconstructs:
+                answers = list(map(self._flag, scores.tolist(), series.thresholds(indices)))
+            else:
+                answers = [{"prediction": each} for each in self.decide(scores)]
+            yield (
+                [place | answer for place, answer in zip(series.places(indices), answers, strict=True)],
+                scores,
+            )
+
+    def _series_scores(self, x: Array, before: int) -> Array:
+        """Return the `scores` for a block of windows, or of rows to reconstruct."""
+        preparation = self._preparation()
+        schema = preparation.schema
+        scores = self._block(x, schema, preparation.options.batch_size, before)
+        if schema.reconstructs:
+            return anomaly_scores(scores, x)
+        return scores.reshape(len(x), *schema.target_shape) if schema.horizon else scores
+
+    def _flag(self, score: float, own_threshold: float | None) -> dict[str, Any]:
+        threshold = own_threshold if self.threshold is None else self.threshold
+        return {
+            "score": score,
+            "threshold": threshold,
+            "anomaly": threshold is not None and score > threshold,
+        }
+
+    def calibrate(self, reference: Any) -> None:
+        """Measure a device's own scales and threshold, which `predict` then uses for all rows.
+
+        `reference` has rows of its normal operation. 70% give the scales, and 30% the threshold.
+
+        Raises:
+            TypeError: the model has not learnt to reconstruct its inputs.
+        """
+        preparation = self._preparation()
+        if not preparation.schema.reconstructs:
+            raise TypeError("this run has learnt with labels, so it needs no reference; remove that")
+        rows, options = preparation.series_reading(reference)
+        options = replace(options, schema=preparation.schema.to_dict(), by=None, validation=0.3, clients=None)
+        if options.group is not None and options.series is None:  # a device may have a single group
+            options = replace(options, group=None, series=options.group)
+        data = read(rows, **vars(options))
+        assert isinstance(data, SeriesData)
+        if data.lacking_columns:
+            raise ValueError(data.lacking_columns)
+        self.calibrations = {OWN: self.measure_calibration(data)}
+
+    def measure_calibration(self, data: SeriesData) -> Calibration:
+        """Return the scales of a training set, and this model's threshold on the validation set."""
+        return Calibration.measure(self._model, data)
 
     def _preparation(self) -> Preparation:
         """Return the preparation of a model that can predict."""
@@ -225,6 +310,13 @@ class Predictor:
         if scores.shape[1] > len(labels) and labels.tolist() == list(range(len(labels))):
             labels = np.arange(scores.shape[1])  # such as tokens that the data lack
         return list(labels[scores[:, : len(labels)].argmax(axis=1)].tolist())
+
+
+def _block_size(preparation: Preparation) -> int:
+    """Return the number of samples to prepare at once, which is a multiple of the batch size."""
+    step = preparation.options.batch_size
+    batches = min(_BLOCK_BATCHES, _BLOCK_NUMBERS // (step * math.prod(preparation.schema.shape)))
+    return step * max(1, batches)
 
 
 def _rows(outputs: Any, size: int) -> list[Any]:

@@ -19,6 +19,7 @@ from roleml.library.data.common.options import NEW_DATA, OF_FILES, DataOptions
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import read_configured
 from roleml.library.data.preparation import Preparation
+from roleml.library.data.series_data import SeriesData
 from roleml.library.data.tables.far_values import ColumnScales, column_scales
 from roleml.library.frameworks.stored_code import MissingCodeError
 from roleml.library.frameworks.table import ModelChoice, framework_of
@@ -43,6 +44,7 @@ MODEL_FILE = "model.json"
 _OF_DATA = (
     *NEW_DATA,
     *"columns text files size grey pixel_range scale_pixels normalize batch_size raw".split(),
+    *("window", "horizon", "anomaly_quantile"),
 )
 
 
@@ -68,6 +70,8 @@ def predictor_description(
                 found["column_scales"] = column_scales(data.schema.inputs)
             else:
                 found["test_checksum"] = data.test_checksum
+            if isinstance(data, SeriesData) and data.beginning:
+                found["beginning"] = data.beginning
     if element["class"] == "trees":
         return {**found, "options": stored_data_options(given)}
     if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
@@ -76,6 +80,9 @@ def predictor_description(
         schema, side = Schema.of(given["schema"]), given.get("size", DataOptions.size)
         of_files = len(schema.shape) == 3 and (bool(given.get("transforms")) or schema.shape[1] == side)
         of_files = of_files and not given.get("reader")
+        if read and schema.window:  # the data have told which column has the times
+            with suppress(OSError, ValueError):
+                given["time_column"] = read_configured(given).preparation.options.time_column
     elif read:
         preparation = read_configured(given).preparation
         given, schema, of_files = vars(preparation.options), preparation.schema, preparation.of_files
@@ -119,6 +126,11 @@ def _takes_whole_numbers(description: Mapping[str, Any]) -> bool:
 def stored_data_options(given: Mapping[str, Any]) -> Config:
     """Return the data options that a run stores with its model, since new samples need them too."""
     options = {key: given[key] for key in _OF_DATA if given.get(key) is not None}
+    telling_apart = ["by", "group", "series", "time_column"] if given.get("window") else []
+    if given.get("reconstruct") or given.get("anomalies"):
+        options["reconstruct"] = True
+        telling_apart.append("by")
+    options |= {key: given[key] for key in telling_apart if isinstance(given.get(key), str | bool)}
     if isinstance(options.get("transforms"), Mapping):
         options["transforms"] = options["transforms"].get("test")
     return dict(as_plain(options))

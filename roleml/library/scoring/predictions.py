@@ -19,7 +19,7 @@ from roleml.library.models.arrays import are_distributions, as_array, is_image_s
 from roleml.library.models.bases import Scoring
 from roleml.library.models.observed import ObservedBatch
 from roleml.library.models.turns import on_device
-from roleml.library.scoring.tally import PIXEL_ROWS, Array, Tally
+from roleml.library.scoring.tally import PIXEL_ROWS, Array, Tally, as_table_rows
 
 logger = logging.getLogger("roleml.rounds")
 
@@ -175,7 +175,41 @@ class ImagePredictions:
         return iter(np.stack(self._hits, axis=1))
 
 
-Predictions = RowPredictions | ImagePredictions
+class WindowPredictions(NamedTuple):
+    """A few sums for each forecast or reconstructed sample. Its methods are those of `RowPredictions`."""
+
+    #: the result of `sums_of` for all samples
+    sums: Array
+
+    @staticmethod
+    def sums_of(outputs: Array, y: Array) -> Array:
+        """Add up the steps in arrays `(samples, steps, targets)`. Each sample gets a table like a tally's."""
+        errors = outputs - y
+        return np.stack([each.sum(axis=1) for each in (np.ones_like(y), abs(errors), errors**2, y, y**2)], 1)
+
+    @property
+    def samples(self) -> int:
+        return len(self.sums)
+
+    def tally(self, names: Collection[str], rows: Array | slice) -> dict[str, Any]:
+        total = Tally(names)
+        total.add_own({"sums": as_table_rows(self.sums[rows].sum(axis=0))})
+        return total.scores()
+
+    def mean_errors(self) -> tuple[Array, Array]:
+        squared = self.sums[:, 2] / self.sums[:, 0]
+        roots = np.sqrt(squared.mean(axis=0))  # the score `rmse` is their mean
+        absolute = self.sums[:, 1] / self.sums[:, 0]
+        return absolute.mean(axis=1), roots.mean() * (squared / np.where(roots, roots, 1)).mean(axis=1)
+
+    def candidate_losses(self) -> Iterator[Array]:
+        return ((self.sums[:, kind] / self.sums[:, 0]).mean(axis=1) for kind in (2, 1))
+
+    def candidate_hits(self) -> Iterator[Array]:
+        return iter(())
+
+
+Predictions = RowPredictions | ImagePredictions | WindowPredictions
 
 
 class PredictionCollector:

@@ -10,6 +10,7 @@ from roleml.library.declarations import declared
 from roleml.library.models.observed import Observe, ObservedBatch, is_read_on_demand
 from roleml.library.models.turns import on_device
 from roleml.library.scoring.predictions import PredictionCollector, Predictions, predictions_of
+from roleml.library.scoring.series import SeriesScores
 from roleml.library.scoring.tally import Tally, require_scores
 
 
@@ -35,14 +36,14 @@ class ScoredTest:
         self._scores = scores
         self._observers = list(observers)
         self._has_observed = False
+        self._for_intervals = for_intervals
+        self._series: SeriesScores | None = None
         if scores:
             require_scores(model)
-            self._observers.insert(0, self._count)
-        if for_intervals:
-            self._observers.append(self._collector.add)
 
     def run(self, data: Any) -> dict[str, Any]:
         """Test the model on batches, and return its own metrics. Call this once."""
+        self._add_own_observers(data)
         observed_test = declared(self.model, "observed_test") if self._observers else None
         metrics: dict[str, Any]
         with on_device(self.model):
@@ -55,8 +56,22 @@ class ScoredTest:
                     self._observe(ObservedBatch(y, partial(self.model.scores, x)))
         return metrics
 
+    def _add_own_observers(self, data: Any) -> None:
+        """Add the observers that count the scores, and that keep the predictions."""
+        if self._has_scores or self._for_intervals:
+            self._series = SeriesScores.of(data, self.tally, self._scores, for_intervals=self._for_intervals)
+        if self._series is not None:
+            self._observers.insert(0, self._series.add)
+            return
+        if self._has_scores:
+            self._observers.insert(0, self._count)
+        if self._for_intervals:
+            self._observers.append(self._collector.add)
+
     def predictions(self, data: Any) -> Predictions | None:
         """Return the predictions for the `data` of `run`, or None if they have no row for each sample."""
+        if self._series is not None:
+            return self._series.predictions()
         if self._has_observed:
             return self._collector.result(data)
         if isinstance(data, Iterator):  # the test has used it up

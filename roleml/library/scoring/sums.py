@@ -27,7 +27,7 @@ from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import OF_NUMBERS, Tally
 from roleml.library.scoring.uncertainty import spreads_of
 from roleml.library.secure.vector import LARGEST_FLOAT
-from roleml.shared.intervals import R2_REFERENCE, SHARES
+from roleml.shared.intervals import OF_BASELINE, R2_REFERENCE, SHARES
 
 logger = logging.getLogger("roleml.testing")
 
@@ -160,5 +160,6 @@ def scores_from_terms(total: Mapping[str, Array], scores: Collection[str]) -> di
         confusion = Tally(["confusion"]).add_terms(total).scores()["confusion"]
         if confusion and None not in confusion:  # else a site's rule hides it
             evidence.add_confusion(confusion)
-    metrics |= evidence.interval_ends(metrics, tallied)
+    of_model = {name: value for name, value in metrics.items() if not name.endswith(OF_BASELINE)}
+    metrics |= evidence.interval_ends(of_model, tallied)
     return {**metrics, "samples": round(samples)}

@@ -20,7 +20,7 @@ from roleml.library.models.arrays import as_array, is_image_shape, one_hot_axis_
 from roleml.library.models.bases import Scoring
 from roleml.library.models.turns import on_device
 from roleml.shared.errors import option_error
-from roleml.shared.intervals import R2_REFERENCE
+from roleml.shared.intervals import OF_BASELINE, R2_REFERENCE
 from roleml.shared.suggestions import did_you_mean
 
 Array = npt.NDArray[Any]
@@ -36,7 +36,9 @@ _HIDDEN = {
 #: For the AUC, probabilities are equal if their log-odds round to the same multiple of this step.
 _STEP = 1 / 512
 #: the numbers in a key of each table; a row that travels has the count after them
-_KEYS = {"classes": 1, "pairs": 2, "hits": 3, "ranks": 3, "sums": 2}
+_KEYS = {"classes": 1, "pairs": 2, "hits": 3, "ranks": 3, "sums": 2, "baseline": 2}
+#: the tables whose values are sums of numbers, with a column for each target
+_OF_SUMS = ("sums", "baseline")
 #: In a secure sum, all clients need the same bins for the AUC: this many on each side of even odds, each a
 #: step of asinh(log-odds).
 _BINS = 1024
@@ -119,13 +121,18 @@ class Tally:
             self._count_classification(model, scores, as_array(y))
         return self
 
+    def count_baseline(self, errors: Array) -> None:
+        """Count the errors of repeating a series' last value, with a column for each target."""
+        sums = np.sum([np.ones_like(errors), abs(errors), errors**2], axis=1)
+        self.add_own({"baseline": as_table_rows(sums)})
+
     def to_message(self, *, with_pixels: bool = False) -> dict[str, Array]:
         """Return the counts that a client sends."""
         filled = {name: self._tables[name] for name in _KEYS if self._tables[name]}
         message = {name: np.array([(*key, count) for key, count in filled[name].items()]) for name in filled}
         if self.__sums.size:
             sums = self.__sums if self.__sums[_IMAGES].any() else self.__sums[:_IMAGES]
-            message["sums"] = np.column_stack([*np.indices(sums.shape).reshape(2, -1), sums.ravel()])
+            message["sums"] = as_table_rows(sums)
         if with_pixels and self.__pixels is not None:
             message[PIXELS] = self.__pixels
         return message
@@ -161,7 +168,9 @@ class Tally:
             keys = rows[:, :-1].astype(int).T
             if name == "ranks":
                 keys[2] = _BINS + np.rint(np.arcsinh(keys[2] * _STEP) / _BIN_STEP)
-            table: Array = np.zeros(shapes.get(name, keys.max(axis=1) + 1), float if name == "sums" else int)
+            table: Array = np.zeros(
+                shapes.get(name, keys.max(axis=1) + 1), float if name in _OF_SUMS else int
+            )
             np.add.at(table, tuple(keys), rows[:, -1].astype(table.dtype))
             terms[f"tally.{name}"] = table
         if with_pixels and self.__pixels is not None:  # a plain sum has only the terms of all clients
@@ -187,11 +196,28 @@ class Tally:
         return {name: found[name] for name in self._names if name in found}
 
     def explained_scores(self) -> dict[str, Any]:
-        """Return the `scores`, with an entry for a caveat if `r2` of images lacks the sums by pixel."""
+        """Return the `scores`, with an entry for a caveat if `r2` of images lacks the sums by pixel.
+
+        A forecast also gets those of its baseline, such as `mae.baseline`.
+        """
         scores = self.scores()
+        scores |= {
+            name + OF_BASELINE: each for name, each in self._baseline_scores().items() if name in scores
+        }
         if "r2" in scores and self.__sums[_IMAGES].any() and self._complete_pixels() is None:
             scores[R2_REFERENCE] = "the mean of all pixels"
         return scores
+
+    def _baseline_scores(self) -> dict[str, float]:
+        """Return `mae` and `rmse` of the errors in `count_baseline`, or `{}` without any."""
+        table = self._tables["baseline"]
+        columns = [column for (kind, column), count in table.items() if kind == 0 and count > 0]
+        if not columns:
+            return {}
+        count, absolute, squared = np.array(
+            [[table.get((kind, at), 0) for at in columns] for kind in range(3)]
+        )
+        return {"mae": float(np.mean(absolute / count)), "rmse": float(np.sqrt(abs(squared) / count).mean())}
 
     def baseline_rmse(self) -> float | None:
         """Return the `rmse` of always predicting the mean image, or the means of several targets.
@@ -392,6 +418,11 @@ class Tally:
         return areas
 
 
+def as_table_rows(sums: Array) -> Array:
+    """Return a matrix as a table that travels, with a row `(kind, column, sum)` for each entry."""
+    return np.column_stack([*np.indices(sums.shape).reshape(2, -1), sums.ravel()])
+
+
 def _r2(count: Array, squared: Array, y: Array, y2: Array, *, rounding: float) -> Array:
     """Return the R2 of each target from its sums. A spread below the share `rounding` of `y2` counts as 0."""
     spread = y2 - y**2 / count
@@ -417,7 +448,7 @@ def _is_valid_table(item: tuple[Any, Any]) -> bool:
         return False
     if rows.dtype != np.float64 or not np.isfinite(rows).all():
         return False
-    if name == "sums":  # each column has a row, so a small message cannot claim a large table
+    if name in _OF_SUMS:  # each column has a row, so a small message cannot claim a large table
         return bool(((rows[:, :2] >= 0) & (rows[:, :2] < (_IMAGES + 1, len(rows)))).all())
     counts = ((rows[:, -1] >= 0) & (rows[:, -1] < 2**40)).all()
     return bool(counts and ((rows[:, 0] >= (name == "classes")) & (rows[:, 0] < _MOST_CLASSES)).all())

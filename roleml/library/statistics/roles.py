@@ -85,14 +85,19 @@ class StatisticsClient(TableClient):
 class StatisticsServer(TableServer):
     """The role that calculates the statistics of its clients' tables."""
 
-    def __init__(self, statistics: Mapping[str, Any] | None = None, **options: Any) -> None:
+    def __init__(
+        self, statistics: Mapping[str, Any] | None = None, *, measures_numbers: bool = True, **options: Any
+    ) -> None:
         """
         Args:
             statistics: see `StatisticsOptions`.
+            measures_numbers: with False, no client is asked about the values of numbers and dates. The
+                result only names these columns, under `unmeasured`.
             options: see `TableServer`.
         """
         super().__init__(**options)
         self.options = StatisticsOptions(**(statistics or {}))
+        self._measures_numbers = measures_numbers
 
     @Task(expand=True, self_contained=True)
     def run(self, _: RoleInstanceID) -> dict[str, Any]:
@@ -119,6 +124,10 @@ class StatisticsServer(TableServer):
             )
             tables = {names[client]: answers[client] for client in self.members}
         layout, noise = self._layout(common_kinds(tables)), 0.0
+        unmeasured = {}
+        for name, described in list(layout.items()):
+            if described["kind"] != "category" and not self._measures_numbers:
+                unmeasured[name] = {**layout.pop(name), "lacking": lacking(tables, name)}
         if options.epsilon is None:
             figures = exact_figures(self.total, layout, options)
         else:
@@ -148,6 +157,7 @@ class StatisticsServer(TableServer):
             "secure": bool(self.secure),
             "noise": {"epsilon": options.epsilon, "delta": options.delta, "std": noise} if noise else None,
             "columns": columns,
+            **({"unmeasured": unmeasured} if unmeasured else {}),
             **({"incomplete": incomplete} if incomplete else {}),
         }
 

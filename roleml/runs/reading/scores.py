@@ -59,7 +59,7 @@ class Score:
     worst_client: str | None = None
     #: True if the value is NaN because the hub has hidden it
     is_hidden: bool = False
-    #: the score of a constant prediction, if the run has stored it
+    #: the score of a trivial prediction, if the run has stored it
     baseline: float | None = None
 
     def text(self, format_number: Callable[[float], str]) -> str:
@@ -157,8 +157,13 @@ class Scores:
         basis = self.basis
         return Scores() if basis is None else self.on(basis)
 
+    def last_value_scores(self) -> dict[str, float]:
+        """Return the scores of repeating the last value, or `{}` unless these are those of a forecast."""
+        found = {name: score.baseline for name, score in self.numbers.items() if score.baseline is not None}
+        return found if "mae" in found else {}  # other runs may have stored the `rmse` of the mean
+
     def baseline_rmse(self) -> float | None:
-        """Return the `rmse` of always predicting the mean, or None if these scores do not tell it."""
+        """Return the `rmse` of predicting the mean or the last value, if these scores tell it."""
         rmse = self.numbers.get("rmse")
         r2 = self.numbers.get("r2")
         if rmse is None:

@@ -20,6 +20,7 @@ from roleml.runs.reading.reader import Curve, Reader, Run, in_order
 from roleml.runs.reading.scores import HIDDEN, is_hidden
 from roleml.runs.report.architecture import architecture_html
 from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, log_button, timeline
+from roleml.runs.report.forecasts import forecasts_html
 from roleml.runs.report.result import result_of
 from roleml.runs.report.summary import by_class, summary
 from roleml.runs.report.time_spent import slowest_first, time_spent_html, timeline_html
@@ -81,6 +82,7 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
         "statistics": _section("Statistics", statistics_html(run.statistics.study) if run.statistics else ""),
         "baselines": _section("Alone or together", _baselines_html(run)),
         "curves": _section("Curves", _curves_html(run, result.step)),
+        "forecasts": _section("Forecasts", forecasts_html(run.folder)),
         "classes": _section("Classes", by_class(result, run.notes)),
         "timeline": _section("Timeline", timeline_html(run) or _logged_work_html(run)),
         "time": _section("Where the time went", time_spent_html(run)),

@@ -60,7 +60,10 @@ def evaluation_options(
     if options.metric is None:
         plan.refuse({"metric_mode"}, "without 'metric'")
     scores = _choose_scores(plan, schema, model, metric)
-    _refuse_scores_of_other_task(plan, schema, model, scores)
+    if options.anomalies:
+        scores = scores_without_labels(plan, schema, model)
+    else:
+        _refuse_scores_of_other_task(plan, schema, model, scores)
     has_scores = model.predicts_labels and not options.evaluate
     if decisions.is_for_sites and clients_may_evaluate and has_scores:
         scores += summary_scores(schema, model.wrapper, scores)
@@ -83,6 +86,28 @@ def default_scores(schema: Schema, model: ModelChoice) -> list[str]:
     if not model.framework.has_scores:
         return []
     return list(_DEFAULT_SCORES.get(schema.task, []))
+
+
+def scores_without_labels(plan: PlanOptions, schema: Schema, model: ModelChoice) -> list[str]:
+    """Return the scores of a reconstruction: its errors, or only the AUC if a column marks anomalies.
+
+    Raises:
+        ValueError: the options ask for other scores, or the model's outputs are not a reconstruction.
+    """
+    options = plan.options
+    if not options.anomalies:
+        scores = default_scores(schema, model) if options.scores is None else list(options.scores)
+        if "auc" in scores:
+            raise option_error("scores", "has 'auc', which needs a column of marks; name it as 'anomalies'")
+        _refuse_scores_of_other_task(plan, schema, model, scores)
+        return scores
+    if not (model.predicts_labels and model.framework.has_scores):
+        raise option_error("anomalies", "needs a model whose outputs are the reconstruction of its inputs")
+    if options.scores is not None and list(options.scores) != ["auc"]:
+        raise option_error("scores", "can only be [auc] with 'anomalies'; the loss is the squared error")
+    if plain_name(options.metric or "") in SCORES:
+        raise option_error("metric", "must be the loss with 'anomalies', which only the test uses; remove it")
+    return ["auc"]
 
 
 def summary_scores(schema: Schema, model_class: str, scores: Sequence[str]) -> list[str]:

@@ -80,6 +80,17 @@ class EarlierModel:
         Raises:
             ValueError: the data lack an input of the model, or have more classes.
         """
+        for name in ("window", "horizon"):
+            learnt = getattr(self.schema, name)
+            if (
+                not isinstance(with_objects(user_options["source"]), Data)
+                and user_options.get(name, 0) != learnt
+            ):
+                advice = (
+                    f"with '{name}: {learnt}'; write that too" if learnt else f"without {name!r}; remove it"
+                )
+                raise option_error("start_from", f"has a model that has learnt {advice}")
+
         # 1. Data whose schema the user has fixed can only be compared.
         if isinstance(with_objects(user_options["source"]), Data) or user_options.get("schema"):
             self._warn_if_schema_differs(read(user_options).schema)

@@ -86,6 +86,9 @@ class StoredModel:
             return {name: options[name] for name in OF_FILES if name in options} | self._tree_columns()
         if "transforms" not in given:
             refuse_own_transforms(options.get("transforms"))
+        if self.schema.get("reconstructs"):
+            options["target"] = False
+        options.pop("by", None)  # it only tells the series of new rows apart
         return options | self.read_arguments("target", "ignore_index")  # a predictor needs no labels
 
     def read_arguments(self, *names: str) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.common.options import listed
 from roleml.library.data.common.strings import name_of
 from roleml.library.data.data import Data
+from roleml.library.data.tables.table_source import TableSource
 from roleml.library.models.fields import IGNORED
 from roleml.library.scoring.tally import OF_NUMBERS, SCORES
 from roleml.shared.importing import as_definition
@@ -29,6 +30,8 @@ def with_label_options(plan: Plan) -> Plan:
     That is the loss's `ignore_index`, or else `task="multilabel"` for floating-point masks of 0 and 1.
     """
     data = plan.data
+    if data is not None and _is_table_without_labels(plan, data):
+        return plan.assuming(reconstruct=True)
     loss = plan.options.loss
     if not _is_builtin_loss_name(loss):
         loss = as_definition(loss)
@@ -58,6 +61,12 @@ def task_of_loss(plan: Plan) -> str | None:
     if name in _REGRESSION_LOSSES:
         return "regression"
     return "classification" if name in _CLASS_LOSSES else None
+
+
+def _is_table_without_labels(plan: Plan, data: Data) -> bool:
+    """Return True if a model would get a table's rows, and `target: false` leaves it nothing to predict."""
+    is_table = isinstance(data.source, TableSource) and data.schema.task == "none"
+    return is_table and plan.options.target is False and not plan.names_pretrained
 
 
 def _needs_ignore_index(data: Data | None, ignore_index: int) -> bool:

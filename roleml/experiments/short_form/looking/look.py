@@ -20,6 +20,8 @@ from roleml.experiments.short_form.looking.models import build_once, rehearsed_m
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.experiments.short_form.looking.table_decisions import decide_tables
 from roleml.experiments.short_form.looking.tested_model import decide_test, with_stored_preprocessing
+from roleml.library.data.series.options import SERIES_OPTIONS
+from roleml.library.data.series.schemas import why_records_are_exposed
 from roleml.library.models.files import model_file
 from roleml.shared.errors import option_error
 from roleml.shared.forks import avoid_inherited_threads
@@ -45,6 +47,8 @@ def plan_of(
     form = form_of(config)
     plan = Plan(config[form.name], folder, schema, is_study=form is STUDY, same_run_as=same_run_as)
     _ = plan.choices  # a wrong option is refused before the data are read
+    if plan.uses_columns:
+        plan.refuse(SERIES_OPTIONS, "on trees, which read the columns of single rows with a target")
     return plan
 
 
@@ -114,6 +118,9 @@ def _decide_training(plan: Plan, choices: Choices, decisions: Decisions) -> Deci
 
 def _check_noise_for_records(plan: Plan, choices: Choices, element: Mapping[str, Any]) -> None:
     """Raise ValueError if the options or the configured model rule out DP-SGD."""
+    reason = why_records_are_exposed(plan.schema)
+    if reason:
+        raise option_error("of", f"is records, and {reason}; remove it for client-level DP")
     dp_sgd_options(plan, choices, element)
     from roleml.library.trainers.dp_sgd import check_model  # needs torch
     from roleml.library.trainers.independence import check_independence

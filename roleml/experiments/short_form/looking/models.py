@@ -16,6 +16,7 @@ from roleml.library.frameworks.own_classes import OwnClass
 from roleml.library.frameworks.table import ModelChoice, all_frameworks, framework_of
 from roleml.library.frameworks.trial import TRAINING_OPTIONS, Arguments, ModelOptions, Rounds, Trial
 from roleml.library.models.bases import TrainableModel
+from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.files import model_file
 from roleml.library.models.name_advice import model_name_advice
 from roleml.library.models.recognition import is_of_unsupported_framework
@@ -44,12 +45,38 @@ def choose_model(plan: Plan) -> ModelChoice:
             "needs samples that are pairs of one array and one label; for other batches, use a "
             "plain torch module, or a 'script'",
         )
-    if plan.schema.task == "none" and not is_named:
-        raise option_error("data", "have no labels; name their column as 'target', or pass (x, y), or (x, x)")
+    if (plan.schema.task == "none" or plan.schema.reconstructs) and not is_named:
+        _check_learning_without_labels(trial)
     framework = framework_for(trial)
     with explaining_flattened_columns(plan.data):
         plan.tried_model = ModelChoice(framework.wrapper, framework.wrap(trial))
     return plan.tried_model
+
+
+def _check_learning_without_labels(trial: Trial) -> None:
+    """Raise ValueError unless the data are a table to reconstruct, and the model could learn that."""
+    model = trial.definition
+    if is_instance_by_name(model, "sklearn.pipeline", "Pipeline"):
+        model = model[-1]
+    cls = model if isinstance(model, type) else type(model)
+    if cls.__module__.startswith("sklearn.") and cls.__name__ != "MLPRegressor":
+        is_supervised = any(base.__name__ in ("RegressorMixin", "ClassifierMixin") for base in cls.__mro__)
+        if not is_supervised:
+            raise option_error(
+                "model",
+                f"is {cls.__name__}, which RoleML cannot train: k-means, PCA, isolation forests and the like "
+                "are not supported. To find anomalies in a table, use an autoencoder, such as 'mlp' with "
+                "'target: false'",
+            )
+        if trial.schema.reconstructs:
+            raise option_error(
+                "model", f"is {cls.__name__}, which is not an autoencoder; use 'mlp', or name a 'target'"
+            )
+    if not trial.schema.reconstructs:
+        advice = "name their column as 'target', or pass (x, y), or (x, x)"
+        if trial.schema.inputs:
+            advice = "name their column as 'target', or read the table with 'reconstruct: true'"
+        raise option_error("data", f"have no labels; {advice}")
 
 
 def rehearsed_model(plan: Plan) -> ModelChoice:

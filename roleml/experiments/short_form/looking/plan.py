@@ -22,10 +22,19 @@ from roleml.experiments.short_form.earlier.start_from import EarlierModel
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
 from roleml.experiments.short_form.earlier.stored_model import StoredModel
 from roleml.library.caveats import Caveat, CaveatKind
-from roleml.library.data.common.options import DIVISION, FOUND_SLOW, IF_SLOW, IN_STEPS, REBATCHED_PARTS
+from roleml.library.data.common.options import (
+    DIVISION,
+    FOUND_SLOW,
+    IF_SLOW,
+    IN_STEPS,
+    REBATCHED_PARTS,
+    DataOptions,
+)
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import Data, read, read_streams
 from roleml.library.data.reader_choice import may_have_streams
+from roleml.library.data.series.options import SERIES_OPTIONS, check_schema, check_series_options
+from roleml.library.data.series_data import SeriesData
 from roleml.library.frameworks.specimens import Specimens
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.files import model_file
@@ -183,10 +192,7 @@ class Plan(PlanOptions):
                 options = {**options, "target": options.get("target", False), "test": 0, "validation": 0}
             options = self._data_defaults_for_model() | self.assumed | options
         if self._schema is not None:
-            return {
-                **{key: value for key, value in options.items() if key not in DIVISION},
-                "schema": dict(self._schema),
-            }
+            return _reading_at_sites(options, self._schema)
         options |= {
             key: self.located(options[key]) for key in ("source", "test", "validation") if key in options
         }
@@ -285,6 +291,8 @@ class Plan(PlanOptions):
         if earlier.test_checksum is not None:
             if earlier.test_checksum == self.data.test_checksum:
                 return False
+            if self._only_continues_series():
+                return False
             if self.data.targets.are_whole or self.data.source.is_streamed:  # all releases hash these alike
                 return True
             from roleml.library.data.compat import released_test_checksum
@@ -293,6 +301,21 @@ class Plan(PlanOptions):
         # earlier versions saved no checksum
         has_same_scales = self.reading.get("schema") == self.given.get("schema")
         return not has_same_scales or earlier.schema.samples != self.data.size("train")
+
+    def _only_continues_series(self) -> bool:
+        """Return True if the series of the model in `start_from` have grown, so the test set is later."""
+        if (
+            not isinstance(self.data, SeriesData)
+            or self.earlier is None
+            or self.earlier.test_checksum == "mixed"
+        ):
+            return False
+        description = self.earlier.stored.description
+        earlier = description.get("beginning") or {}
+        now = self.data.beginning
+        return (
+            now is not None and earlier.get("checksum") == now["checksum"] and earlier["rows"] <= now["rows"]
+        )
 
     def _data_defaults_for_model(self) -> dict[str, Any]:
         """Return an image `size` for a pretrained model, or `normalize=False` for a scikit-learn pipeline."""
@@ -369,6 +392,19 @@ class Plan(PlanOptions):
 
     def dataset(self, part: str, *, of_clients: bool) -> dict[str, Any]:
         return self.facts.dataset(part, of_clients=of_clients)
+
+
+def _reading_at_sites(options: Mapping[str, Any], schema: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options with which each site reads all its data. Raise ValueError if no site could."""
+    reading = {key: value for key, value in options.items() if key not in DIVISION}
+    reading["schema"] = dict(schema)
+    is_series = schema.get("window") or schema.get("reconstructs")
+    if is_series or reading.keys() & SERIES_OPTIONS:
+        checked = DataOptions(**{key: reading[key] for key in DATA_KEYS if key in reading})
+        check_series_options(checked)
+        check_schema(Schema.of(schema), checked)
+        reading["by"] = False  # a site's files continue each other, and have the same scales
+    return reading
 
 
 def locate(value: Any, folder: Path) -> Any:

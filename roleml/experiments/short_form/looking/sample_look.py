@@ -11,6 +11,12 @@ from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.common.options import DIVISION, IN_STEPS, OF_FILES, REBATCHED_PARTS
 from roleml.library.frameworks.table import arguments_found_by_trial, framework_of
 
+#: the options that a new run must share with a stored model in order to inherit its format
+_DECIDING_FORMAT = (
+    *"target task classes columns ignore raw size grey scale_pixels normalize channel_axis".split(),
+    *("window", "horizon"),
+)
+
 
 def format_of_sample(plan: Plan) -> SampleFormat:
     """Return the decisions of a plan whose data are on this machine. This tries a torch module on them."""
@@ -24,6 +30,9 @@ def format_of_sample(plan: Plan) -> SampleFormat:
         assert layout is not None
         options |= {"raw": True, "columns": list(layout.columns), "target": list(layout.target) or False}
     schema = data.schema
+    time_column = data.preparation.options.time_column
+    if schema.window and time_column and "time_column" not in plan.given:
+        options["time_column"] = time_column
     module_arguments = None
     if plan.options.model is not None and framework_for(trial_of(plan)).takes_raw_batches:
         arguments = rehearsed_model(plan).arguments
@@ -41,9 +50,7 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
     options = stored.data_options(plan.given)
     earlier_options = (stored.description.get("short_form") or {}).get("federated") or {}
     known = {**stored.schema, **options, **earlier_options}
-    for (
-        name
-    ) in "target task classes columns ignore raw size grey scale_pixels normalize channel_axis".split():
+    for name in _DECIDING_FORMAT:
         if name in plan.given and known.get(name) not in (plan.given[name], [plan.given[name]]):
             return None
     module_arguments = None

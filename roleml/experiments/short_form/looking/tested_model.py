@@ -6,7 +6,11 @@ from dataclasses import replace
 
 from roleml.experiments.short_form.choices.options import TRAINING
 from roleml.experiments.short_form.compiling.decisions import Decisions
-from roleml.experiments.short_form.compiling.evaluation import default_scores, summary_scores
+from roleml.experiments.short_form.compiling.evaluation import (
+    default_scores,
+    scores_without_labels,
+    summary_scores,
+)
 from roleml.experiments.short_form.compiling.testing import SAVED_TREES
 from roleml.experiments.short_form.earlier.stored_model import StoredModel
 from roleml.experiments.short_form.looking.plan import Plan
@@ -89,6 +93,8 @@ def _choose_scores(plan: Plan, stored: StoredModel, model: ModelChoice) -> list[
     schema = Schema.of(stored.schema)
     has_scores = model.predicts_labels
     scores = plan.options.scores
+    if schema.reconstructs and has_scores:
+        return scores_without_labels(plan, schema, model)
     if scores is None:
         scores = value_at(stored.description, "short_form", "federated", "scores")
     if scores and not has_scores:

@@ -27,6 +27,7 @@ from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.source import MissingItemError, Source
 from roleml.library.data.common.workers import Job, Workers
 from roleml.library.data.generic.views import DatasetBatchView, identity
+from roleml.library.data.series.schemas import why_records_are_exposed
 from roleml.library.floors import floors
 from roleml.shared.allocator import return_freed_memory
 from roleml.shared.running_passes import add_wait_for_data
@@ -170,6 +171,9 @@ class Share:
         That needs `(array, label)` items of one shape, each drawn with the same probability, so no custom
         sampler.
         """
+        reason = why_records_are_exposed(self.schema)
+        if reason:
+            raise ValueError(f"{reason}; use client-level DP")
         self.sample_source.check_records(self.indices)
 
 

@@ -114,6 +114,66 @@ class ReadOptions:
             in_tests="refused",
         ),
     ] = None
+    window: Annotated[
+        int | None,
+        Option(
+            "the number of consecutive rows in a sample; with it, a table is a time series",
+            group=HelpGroup.SERIES,
+            minimum=1,
+            in_tests="used",
+        ),
+    ] = None
+    horizon: Annotated[
+        int | None,
+        Option(
+            "the number of rows after a window whose target is forecast",
+            group=HelpGroup.SERIES,
+            minimum=1,
+            in_tests="used",
+        ),
+    ] = None
+    stride: Annotated[
+        int | None,
+        Option(
+            "the number of rows from one window to the next; by default 1",
+            group=HelpGroup.SERIES,
+            minimum=1,
+            in_tests="used",
+        ),
+    ] = None
+    series: Annotated[
+        str | None,
+        Option(
+            "the column that names each row's series, or 'file'; each series is split in time",
+            group=HelpGroup.SERIES,
+            in_tests="used",
+        ),
+    ] = None
+    reconstruct: Annotated[
+        bool | None,
+        Option(
+            "learn to reconstruct a table's rows or windows; the default of a training with 'target: false'",
+            group=HelpGroup.SERIES,
+            in_tests="used",
+        ),
+    ] = None
+    anomalies: Annotated[
+        str | None,
+        Option(
+            "a column that marks known anomalies with 1; it is never an input, and the test reports the AUC",
+            group=HelpGroup.SERIES,
+            in_tests="used",
+        ),
+    ] = None
+    anomaly_quantile: Annotated[
+        float | None,
+        Option(
+            "the quantile of a client's validation scores above which it flags an anomaly; by default 0.99",
+            group=HelpGroup.SERIES,
+            above=0,
+            maximum=1,
+        ),
+    ] = None
     schema: Annotated[
         dict[str, Any] | None,
         Option(
@@ -279,6 +339,14 @@ class ReadOptions:
         """The value that a model gets for a white pixel."""
         return 255 if self.scale_pixels is False else 1
 
+    @property
+    def reconstructs(self) -> bool:
+        """True if the targets are the inputs. `target: false` alone only reads a table without labels."""
+        if self.target is not False or self.reconstruct is False:
+            return False
+        has_such_schema = (self.schema or {}).get("reconstructs")
+        return bool(self.reconstruct or self.window or self.anomalies or has_such_schema)
+
 
 @dataclass(frozen=True, kw_only=True)
 class BatchOptions:
@@ -426,6 +494,10 @@ class DataOptions(BatchOptions, ReadOptions):
             value = getattr(self, name)
             if value is not None and not (isinstance(value, str) and value):
                 raise option_error(name, "must be the name of one column; pass a table that has it")
+        for name in ("series", "anomalies"):
+            value = getattr(self, name)
+            if value is not None and not (isinstance(value, str) and value):
+                raise option_error(name, "must be the name of one column")
         ends = listed(self.pixel_range)
         if ends and (len(ends) != 2 or ends[0] == ends[1]):
             raise option_error(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property
@@ -63,6 +64,11 @@ class Schema:
     target_pixels: int = 0
     #: True if each sample is a `Conversation`: a list of messages, or a prompt with its answer
     conversations: bool = False
+    #: the rows of a table in one sample, and the rows that it forecasts; 0 without these options
+    window: int = 0
+    horizon: int = 0
+    #: True if the target is the input. Each client then has its own scales, and those here are 0 and 1.
+    reconstructs: bool = False
     #: the axis of a batch whose entries have the `mean` and `std`
     channel_axis: int = 1
 
@@ -75,6 +81,15 @@ class Schema:
     def target_size(self) -> int:
         """The number of entries in the target of a regression, and 0 for other tasks."""
         return len(self.target_mean) or self.target_pixels
+
+    @property
+    def target_shape(self) -> tuple[int, ...]:
+        """The shape of one sample's target in a forecast or a reconstruction, and `()` for other tasks."""
+        if self.reconstructs:
+            return self.shape
+        if not self.horizon:
+            return ()
+        return (self.horizon, len(self.target)) if len(self.target) > 1 else (self.horizon,)
 
     def for_sites(self) -> Schema:
         """Return this schema in the form that the sites of all releases read: with a scale for each pixel."""
@@ -101,8 +116,8 @@ class Schema:
     def to_dict(self) -> dict[str, Any]:
         """Serialise the schema to JSON types, as the data option `schema` takes it."""
         content = {**asdict(self), "shape": list(self.shape)}
-        for name in ("target_pixels", "conversations"):  # earlier releases refuse these keys
-            if not content[name]:
+        for name in ("target_pixels", "conversations", "window", "horizon", "reconstructs"):
+            if not content[name]:  # earlier releases refuse these keys
                 del content[name]
         if self.channel_axis == 1:
             del content["channel_axis"]
@@ -130,17 +145,25 @@ class Schema:
         _require_agreement("the task", "task", {each.task for each in schemas})
         _require_agreement("the target", "target", {key_of(some(each.target)) for each in schemas})
         _require_agreement("the channels", "channel_axis", {str(each.channel_axis) for each in schemas})
+        for name in ("window", "horizon"):
+            _require_agreement(f"the {name}", name, {str(getattr(each, name)) for each in schemas})
         columns: dict[str, list[Input]] = {}
         for column in (column for each in schemas for column in each.inputs):
             columns.setdefault(key_of(column.name), []).append(column)
         inputs = list(map(_merge_column, columns.values()))
+        if first.horizon:  # the targets stay the last inputs
+            inputs.sort(key=lambda column: key_of(column.name) in map(key_of, first.target))
         target = _pool_mean_and_std(
             sizes, [each.target_mean for each in schemas], [each.target_std for each in schemas]
         )
         mean, std = _pool_mean_and_std(sizes, [each.mean for each in schemas], [each.std for each in schemas])
         shape = first.shape
         if inputs and first.shape:
-            shape = (sum(each.width for each in inputs),)
+            width = sum(each.width for each in inputs)
+            shape = (first.window, width) if first.window else (width,)
+        if first.reconstructs:
+            target = [0.0] * math.prod(shape), [1.0] * math.prod(shape)
+            inputs = [replace(column, std=1.0) for column in inputs]
         classes = _merge_names([each.classes for each in schemas])
         samples = int(np.sum(sizes))
         return Schema(
@@ -155,6 +178,9 @@ class Schema:
             std,
             first.target_pixels,
             any(each.conversations for each in schemas),  # an earlier release does not recognise them
+            first.window,
+            first.horizon,
+            first.reconstructs,
             first.channel_axis,
         )
 

@@ -55,6 +55,7 @@ class Parts:
         times: Array | None = None,
         held_out_warning: str = "",
         expected: Collection[str | None] = (),
+        is_split: bool = False,
     ) -> None:
         """Assign each sample to the training, validation or test split, and to a client.
 
@@ -68,6 +69,7 @@ class Parts:
             times: the time of each sample; the latest samples are for testing.
             held_out_warning: the advice for too many `clients`, if some owners may be test data.
             expected: the names of further clients, which may have no usable samples.
+            is_split: True if `given` has the final splits, so that even an empty one gets no samples.
         """
         self._strata = strata
         self._options = options
@@ -100,11 +102,12 @@ class Parts:
             owner[:] = [numbers.get(name, -1) for name in owners]
         #: the names of the natural clients that have no samples for training
         self.held_out: list[str] = []
-        if groups is None and times is None:
+        if groups is None and times is None and not is_split:
             self._hold_out(parts, owner, len(names))
         else:
-            labels = strata if classes else np.zeros_like(strata)
-            hold_out(parts, owner, labels, options, groups, times)
+            if not is_split:
+                labels = strata if classes else np.zeros_like(strata)
+                hold_out(parts, owner, labels, options, groups, times)
             if self.natural:
                 if client_count == len(names):
                     client_count = 0

@@ -9,7 +9,7 @@ from itertools import islice
 import numpy as np
 
 from roleml.library.data.common.reader_tools import Array
-from roleml.library.data.common.strings import name_of
+from roleml.library.data.common.strings import name_of, some
 from roleml.library.data.splits.holdout import group_keys
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Grid
@@ -119,3 +119,15 @@ def times_in(table: Table, names: Sequence[str]) -> Array | None:
             )
         return np.array(table.values(name))
     return None
+
+
+def only_date_column(table: Table, target: Collection[str]) -> str | None:
+    """Return the column that orders a series without the option `time_column`, or None if there is none.
+
+    Raises:
+        ValueError: several columns have dates.
+    """
+    dates = [name for name, column in table.columns.items() if column.kind == "date" and name not in target]
+    if len(dates) > 1:
+        raise option_error("time_column", f"is missing; choose the one that orders the rows: {some(dates)}")
+    return dates[0] if dates else None

@@ -37,7 +37,8 @@ class Encoder:
         With `normalize`, numbers are standardised. Unknown categories are reported in `self.warnings`.
         """
         self._rows = table.rows
-        self._read: Take = table.rows.__getitem__
+        #: returns a copy of the table's rows with some indices, as `encode` takes them
+        self.read: Take = table.rows.__getitem__
         #: the places of each column in a row
         self._places: dict[str, range] = {}
         self._width = 0
@@ -72,7 +73,10 @@ class Encoder:
         """Return the table rows with these indices as a float32 matrix of scaled and one-hot encoded
         features.
         """
-        rows = self._read(indices)
+        return self.encode(self.read(indices))
+
+    def encode(self, rows: Array) -> Array:
+        """Scale and one-hot encode a result of `read`."""
         x = np.zeros((len(rows), self._width), np.float32)
         numbers = rows[:, self._from]
         x[:, self._to] = (np.where(np.isnan(numbers), self._fill, numbers) - self._shift) / self._scale
@@ -83,18 +87,18 @@ class Encoder:
 
     def without_rare_values(self, indices: Array) -> Encoder:
         """Return an encoder in which no input singles out a few of these rows: see `rare_values.py`."""
-        replacements = number_replacements(self._read, indices, self._from, self._fill)
+        replacements = number_replacements(self.read, indices, self._from, self._fill)
         for at, inputs in self._categories:
             replacement = category_replacement(self._rows[indices, at], inputs)
             if replacement:
                 replacements[at] = replacement
-        changed = ChangedRows(self._read, indices, replacements, self._from)
+        changed = ChangedRows(self.read, indices, replacements, self._from)
         if not changed.columns:
             return self
         names = [name for name, places in self._places.items() if not changed.columns.isdisjoint(places)]
         warn_owner(f"the rule 'min_count' replaces rare values in the columns {some(names)}")
         encoder = copy.copy(self)
-        encoder._read = changed
+        encoder.read = changed
         return encoder
 
     def _warn_of_unknown_categories(self, table: Table, name: str, is_known: Array) -> None:

@@ -38,17 +38,19 @@ def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
         )
     rules = site.columns_of(piece.content)
     if rules:
-        _require_only_grouping(options, rules)
-        grid = _select_columns(grid, _permitted_indices(grid.names, rules, options.group))
+        grouping = [name for name in (options.group, options.series) if name is not None]
+        for name in grouping:
+            _require_only_grouping(name, options, rules)
+        grid = _select_columns(grid, _permitted_indices(grid.names, rules, grouping))
     if site.active or (options.header, options.delimiter, options.encoding) == (None, None, None):
         headings.update(grid.names)
     return grid
 
 
-def _require_only_grouping(options: ReadOptions, rules: Sequence[Mapping[str, Any]]) -> None:
-    """Raise ValueError if the column `options.group` is under `group_only`, but another option names it."""
+def _require_only_grouping(group: str, options: ReadOptions, rules: Sequence[Mapping[str, Any]]) -> None:
+    """Raise ValueError if the column of `group` or `series` is under `group_only`, and has another use."""
     group_only = {key_of(name) for rule in rules for name in rule.get("group_only", ())}
-    if options.group is None or key_of(options.group) not in group_only:
+    if key_of(group) not in group_only:
         return
     schema = options.schema or {}
     renamed = options.rename or {}
@@ -60,24 +62,27 @@ def _require_only_grouping(options: ReadOptions, rules: Sequence[Mapping[str, An
         options.target,
         options.by,
         options.time_column,
+        options.anomalies,
         options.columns,
         options.text,
         options.files,
     ):
         named += listed(value)
-    if key_of(options.group) in map(key_of, named):
+    if key_of(group) in map(key_of, named):
+        option = "group" if group == options.group else "series"
         raise ValueError(
-            "its rule 'columns' has the column of 'group' under 'group_only'; remove it from other options"
+            f"its rule 'columns' has the column of {option!r} under 'group_only'; remove it from other "
+            "options"
         )
 
 
 def _permitted_indices(
-    names: Sequence[str], rules: Sequence[Mapping[str, Any]], group: str | None
+    names: Sequence[str], rules: Sequence[Mapping[str, Any]], grouping: Sequence[str]
 ) -> list[int]:
     """Return the indices of the column `names` that all rules allow.
 
     Each rule has an allow list `only`, or None, and a deny list `never`. A column in its list `group_only`
-    is only kept if it is the run's `group`. Raise ValueError if no column is left, or if a rule without
+    is only kept if it is among `grouping`. Raise ValueError if no column is left, or if a rule without
     `only` restricts an unknown column.
     """
     keys = list(map(key_of, names))
@@ -95,8 +100,8 @@ def _permitted_indices(
             )
         only = set(keys if rule["only"] is None else map(key_of, rule["only"]))
         allowed = {at for at in kept if keys[at] in only and restricted.isdisjoint((keys[at], stems[at]))}
-        if group is not None and key_of(group) in group_only.intersection(keys):
-            at = keys.index(key_of(group))  # a second column of that name would become an input
+        for key in group_only.intersection(keys, map(key_of, grouping)):
+            at = keys.index(key)  # a second column of that name would become an input
             if never.isdisjoint((keys[at], stems[at])):
                 allowed.add(at)
         kept &= allowed

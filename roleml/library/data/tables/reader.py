@@ -16,7 +16,12 @@ from roleml.library.data.common.options import PARTS, ReadOptions, listed
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Piece
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import key_of, some
-from roleml.library.data.tables.group_columns import groups_in, repeating_identifiers, times_in
+from roleml.library.data.tables.group_columns import (
+    groups_in,
+    only_date_column,
+    repeating_identifiers,
+    times_in,
+)
 from roleml.library.data.tables.permitted_columns import permitted_grid
 from roleml.library.data.tables.renaming import rename, rename_hints
 from roleml.library.data.tables.site_identifiers import withheld_identifiers
@@ -89,7 +94,10 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     groups_are_files = options.group in ("file", "folder") and options.group == options.by and not by
     group = resolve_columns("group", None if groups_are_files else options.group)
     time = resolve_columns("time_column", options.time_column)
-    for option, columns in (("group", group), ("time_column", time)):
+    series_are_files = options.series == "file" and "file" not in spelling
+    series = resolve_columns("series", None if series_are_files else options.series)
+    marks = resolve_columns("anomalies", options.anomalies)
+    for option, columns in (("group", group), ("time_column", time), ("series", series)):
         if set(columns) & set(target):
             raise option_error(option, "names the target; choose another column")
     text = resolve_columns("text", options.text)
@@ -107,7 +115,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
 
     # 2. Fix the column types that need no guess. Later entries override earlier ones.
     kinds = {name: "category" for grid in grids for name in grid.categories}
-    kinds |= {name: "category" for name in group if name not in chosen_inputs + time}
+    kinds |= {name: "category" for name in group + series if name not in chosen_inputs + time}
     for name, kind in (options.types or {}).items():
         if isinstance(kind, str) and kind not in ("number", "date", "category", "text"):
             raise option_error("types", f"has {kind!r} for {name!r}; write number, date, category or a list")
@@ -123,9 +131,12 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     withheld = {key_of(name) for grid in grids for name in grid.withheld} - set(map(key_of, names))
     to_ignore = [name for name in listed(options.ignore) if key_of(name) not in withheld]
     ignored = [] if schema_kinds else resolve_columns("ignore", to_ignore)
+    may_be_time: list[str] = []
     if chosen_inputs and (target or options.target is False):
-        ignored += _without(names, chosen_inputs + splits)
-    unread = set(ignored) - {*by, *target, *group, *time}
+        if options.window and not time:  # only their cells tell which column has the dates
+            may_be_time = _without(names, [*chosen_inputs, *target, *splits, *ignored])
+        ignored += _without(names, chosen_inputs + splits + may_be_time)
+    unread = set(ignored) - {*by, *target, *group, *time, *series, *marks}
     # The search for leaks needs identifiers that repeat, even if the model does not get them.
     if options.target is False:
         identifiers = []
@@ -150,8 +161,15 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     )
     source.groups = groups_in(table, group)
     source.times = times_in(table, time)
+    if options.window and not time:
+        time = listed(only_date_column(table, target))
+    unused += _without(series + may_be_time + (time if options.window else []), chosen_inputs) + marks
+    if options.reconstructs:  # each later date would be an anomaly
+        unused += _without(
+            [name for name, each in table.columns.items() if each.kind == "date"], chosen_inputs
+        )
     source.structure += unused
-    required = {*chosen_inputs, *target, *by, *time}
+    required = {*chosen_inputs, *target, *by, *time, *marks}
     readable = table.columns.keys() - (set(source.structure) - required) - set(files)
     renamed = zip((name for grid in grids for name in grid.names), written_names, strict=True)
     headings = {name: written for name, written in renamed if name in readable}
@@ -182,6 +200,8 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     if files:
         return _images_from_column(source, files[0], pieces, options)
     source.inputs = _without(chosen_inputs, target) or _guess_inputs(source, candidates)
+    if options.horizon:  # the past of the targets is an input too, and comes last
+        source.inputs += target
     source.notes[:0] = rename_hints(table, [*target, *source.inputs])
     if not schema and options.task not in ("multilabel", "text"):
         refuse_word_tags(table, source.inputs, target)

@@ -51,6 +51,12 @@ class TableSource(Source):
         places = (self.table.columns[name].place for name in self.inputs)
         return np.array([at for place in places for at in range(place.start, place.stop)], int)
 
+    def column_named(self, name: str | None) -> str | None:
+        """Return the table's own spelling of the column that an option names, or None without that column."""
+        if name is None or name in self.table.columns:
+            return name
+        return next((each for each in self.table.columns if key_of(each) == key_of(name)), None)
+
     def encoder(self, schema: Schema, options: DataOptions) -> Take:
         """Return a function that scales numbers and one-hot encodes categories. Texts stay as they are."""
         if self.noun != "rows":
@@ -72,7 +78,9 @@ class TableSource(Source):
             else:
                 kinds.setdefault(f"{column.kind}s", []).append(column.name)
         lines = [("columns", "; ".join(f"{kind}: {some(names)}" for kind, names in kinds.items()))]
-        missing_counts = {name: len(self.parts) - self.table.columns[name].filled for name in self.inputs}
+        missing_counts = {
+            name: len(self.table.rows) - self.table.columns[name].filled for name in self.inputs
+        }
         if any(missing_counts.values()):
             lines.append(
                 ("missing", some(f"{count:,} in {name}" for name, count in missing_counts.items() if count))

@@ -130,4 +130,5 @@ def _scale_of_table(trial: Trial) -> list[list[float]]:
         else:
             scale = column.mean, column.std
         scales += [scale] * column.width
+    scales *= trial.schema.window or 1
     return [list(values) for values in zip(*scales, strict=True)]

@@ -284,6 +284,8 @@ class EstimatorModel:
     def _training_targets(self, y: Any) -> Any:
         """Standardise the targets of a regression. Class labels are returned as they are."""
         if self._task == "regression":
+            if np.ndim(y) > 2 or np.shape(y)[1:] == (1,):  # the targets of windows
+                y = y.ravel() if self._outputs == 1 else y.reshape(len(y), -1)
             return (y - self._mean) / self._deviation
         return y
 

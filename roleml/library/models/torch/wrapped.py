@@ -13,6 +13,7 @@ from pickle import PicklingError
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+import numpy as np
 import torch
 from torch import nn
 from torch.optim import Optimizer
@@ -169,7 +170,8 @@ class ModuleModel(SimpleTorchXYModel):
         if findings.get("logits") and not findings.get("raw"):
             network = _Logits(network)
         criterion = build_loss(loss or findings.get("loss", "mse"), self._last, ignore_index)
-        if scale is not None and self.can_scale_target:
+        is_scale_by_step = scale is not None and np.ndim(scale) > 2  # of a forecast with several targets
+        if scale is not None and (self.can_scale_target or (is_scale_by_step and self._last not in _LIMITED)):
             if not isinstance(network, Rescaled):  # the result of an earlier run already is
                 network = Rescaled(network, *scale)
             if loss is None or (type(loss) is str and loss.lower() in ("mse", "mae", "huber")):
@@ -467,7 +469,12 @@ class ModuleModel(SimpleTorchXYModel):
     @property
     def can_scale_target(self) -> bool:
         """False if the module predicts images, or ends with a function of limited range such as ReLU."""
-        return self._last not in _LIMITED and bool(self.__found.get("flat"))
+        return self._last not in _LIMITED and self.has_flat_outputs
+
+    @property
+    def has_flat_outputs(self) -> bool:
+        """True if the module returns one row of outputs for each sample."""
+        return bool(self.__found.get("flat"))
 
     @property
     def scales_target(self) -> bool:

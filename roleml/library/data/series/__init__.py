@@ -1,0 +1,1 @@
+"""Tables as time series: their order, their splits and their windows; and learning without labels."""

@@ -1,0 +1,239 @@
+"""The way from a table's rows to its windows: sort each series, split it, and find the whole windows."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+
+import numpy as np
+
+from roleml.library.data.common.options import PARTS, DataOptions
+from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Quoting
+from roleml.library.data.common.source import Source
+from roleml.library.data.common.strings import some
+from roleml.library.data.series import timeline
+from roleml.library.data.series.window_source import WindowSource, places_in_files
+from roleml.library.data.splits.holdout import NO_GROUP, group_keys
+from roleml.library.data.tables.group_columns import groups_in, only_date_column
+from roleml.library.data.tables.table_source import TableSource
+from roleml.library.floors import floors, warn_owner
+from roleml.shared.errors import option_error
+from roleml.shared.units import counted
+
+
+def require_table(source: Source, option: str) -> TableSource:
+    """Return a source that has the rows of a table. Raise ValueError, which names `option`, for others."""
+    if not isinstance(source, TableSource) or source.noun != "rows":
+        raise option_error(
+            option, f"needs a table of numbers and categories, and the data are {source.noun}; remove it"
+        )
+    return source
+
+
+def cut_windows(source: Source, options: DataOptions) -> WindowSource:
+    """Return the windows of a table, each with its split. Whole groups are held out later.
+
+    Raises:
+        ValueError: the source is not a table, its times do not order it, or it has no whole window.
+    """
+    rows = require_table(source, "window")
+    assert options.window is not None
+    horizon = options.horizon or 0
+    windows = _sort(rows, options)
+    steps = timeline.find_steps(windows.series, windows.times)
+    _check_repeated_times(windows, steps.is_repeat)
+
+    if options.group is None:
+        lacking = [part for part in ("test", "validation") if PARTS.index(part) not in windows.row_parts]
+        shares = {PARTS.index(part): options.share(part) for part in lacking}
+        timeline.split_in_time(windows.series, windows.row_parts, shares)
+    # a training window must not reach back into a test set that the data define
+    windows.is_first[1:] |= windows.row_parts[1:] < windows.row_parts[:-1]
+
+    begins_stretch = windows.is_first | steps.is_gap | steps.is_repeat
+    windows.parts = timeline.window_parts(
+        begins_stretch, windows.row_parts, window=options.window, horizon=horizon, stride=options.stride or 1
+    )
+    if horizon:
+        _drop_incomplete_forecasts(windows, horizon)
+    _require_windows(windows, options, begins_stretch)
+    _warn_of_short_series(windows, options)
+    if options.group is None:
+        windows.groups = timeline.independent_blocks(windows.series, windows.parts, options.window + horizon)
+    windows.summary = _summarise(windows, options, steps)
+    return windows
+
+
+def _sort(rows: TableSource, options: DataOptions) -> WindowSource:
+    """Return the usable rows by series and time, as a source whose windows are not chosen yet."""
+    assert options.window is not None
+    table = rows.table
+    time_column = rows.column_named(options.time_column) or only_date_column(table, rows.target)
+    series_column = rows.column_named(options.series)
+    group_column = rows.column_named(options.group) if isinstance(options.group, str) else None
+    owners = np.full(len(rows.parts), None) if options.by is False else rows.owners
+    files = np.arange(len(table.sizes), dtype=np.int32).repeat(table.sizes)
+
+    keys = [group_keys(owners)]
+    usable = rows.parts != LEFT_OUT
+    if rows.groups is not None:
+        keys.append(rows.groups)
+    if series_column is not None:
+        names = groups_in(table, [series_column])
+        assert names is not None
+        keys.append(names)
+        _leave_out(rows, usable, names == NO_GROUP, series_column)
+    if time_column is None or (options.series == "file" and series_column is None):
+        keys.append(files)
+    times = None if time_column is None else table.values(time_column)
+    if times is not None:
+        _leave_out(rows, usable, ~np.isfinite(times), str(time_column))
+
+    order = np.flatnonzero(usable)
+    series = timeline.number_series([key[order] for key in keys])
+    if times is not None:
+        series = _separate_overlapping_files(rows, series, rows.parts[order], times[order], files[order])
+    places = np.argsort(series, kind="stable") if times is None else np.lexsort((times[order], series))
+    order = order[places]
+    series = series[places]
+
+    of_table = {each.name: getattr(rows, each.name) for each in fields(rows)}
+    by_position = {"parts": rows.parts, "labels": rows.labels, "groups": rows.groups}
+    by_position |= {"owners": owners, "times": times}
+    of_table |= {name: None if each is None else each[order] for name, each in by_position.items()}
+    return WindowSource(
+        **{**of_table, "noun": "windows"},
+        window=options.window,
+        order=order,
+        series=series,
+        row_parts=rows.parts[order],
+        is_first=np.diff(series, prepend=-1) != 0,
+        time_column=time_column,
+        naming_columns=[name for name in (group_column, series_column) if name is not None],
+    )
+
+
+def _leave_out(rows: TableSource, usable: Array, is_empty: Array, column: str) -> None:
+    """Take the rows without a value in a column out of the mask `usable`, and add a warning."""
+    count = np.count_nonzero(usable & is_empty)
+    usable &= ~is_empty
+    if not usable.any():
+        raise ValueError(f"the column {column!r} is empty, so it cannot order a series; choose another")
+    if count:
+        rows.warnings.append(f"{count:,} rows are left out, as they have no {column!r}")
+
+
+def _separate_overlapping_files(
+    rows: TableSource, series: Array, parts: Array, times: Array, files: Array
+) -> Array:
+    """Return new numbers of series, in which a held-out file only continues a series if it is later.
+
+    A test file may count its engines and their cycles from 1 again.
+    """
+    has_split_column = ((files[1:] == files[:-1]) & (parts[1:] != parts[:-1])).any()
+    if has_split_column or not parts.any():
+        return series
+    earliest = np.full((series.max() + 1, len(PARTS)), np.inf)
+    latest = np.full_like(earliest, -np.inf)
+    np.minimum.at(earliest, (series, parts), times)
+    np.maximum.at(latest, (series, parts), times)
+    latest_before = np.maximum.accumulate(latest, axis=1)[:, :-1]
+    overlaps = np.asarray((earliest[:, 1:] <= latest_before).any(axis=1))
+    if overlaps.any():
+        rows.warnings.append(
+            "the held-out files do not begin after the training rows of their series, so they count as other "
+            "series; if they have the same readings, the scores are too good"
+        )
+    return timeline.number_series([series, np.where(overlaps[series], parts, 0)])
+
+
+def _check_repeated_times(windows: WindowSource, is_repeat: Array) -> None:
+    """Raise ValueError if most rows share their time with another one, and else warn of any that do."""
+    shares_time = is_repeat | np.roll(is_repeat, -1)
+    name = windows.time_column
+    if 2 * np.count_nonzero(shares_time) > len(is_repeat):
+        raise ValueError(
+            f"most times in the column {name!r} occur more than once, so the rows are of several series; "
+            "name the column that tells them apart as 'series', or write 'series: file'"
+        )
+    if is_repeat.any():
+        windows.warnings.append(
+            f"some times in the column {name!r} repeat, as at the end of daylight saving time; each repeat "
+            "counts as a gap, which no window spans"
+        )
+
+
+def _drop_incomplete_forecasts(windows: WindowSource, horizon: int) -> None:
+    """Make the source a regression without `labels`, and leave out the windows that lack a target."""
+    if not windows.target:
+        raise option_error("horizon", "needs a column to forecast; name it as 'target'")
+    is_missing = np.zeros(len(windows.order), bool)
+    for name in windows.target:
+        if windows.table.columns[name].kind != "number":
+            raise option_error("horizon", f"needs numbers to forecast, and the column {name!r} has others")
+        is_missing |= ~np.isfinite(windows.table.values(name))[windows.order]
+    windows.labels = None
+    is_whole = windows.parts != LEFT_OUT
+    is_incomplete = is_whole & timeline.has_any_ahead(is_missing, horizon)
+    windows.parts[is_incomplete] = LEFT_OUT
+    if is_whole.any() and np.array_equal(is_incomplete, is_whole):
+        raise option_error("horizon", "includes a missing target in each window; lower it, or fill the gaps")
+    if is_incomplete.any():
+        share = is_incomplete.sum() / is_whole.sum()
+        amount = f"{share:.0%}" if share >= 0.01 else "less than 1%"
+        windows.warnings.append(f"{amount} of the windows are left out, as a value to forecast is missing")
+
+
+def _require_windows(windows: WindowSource, options: DataOptions, begins_stretch: Array) -> None:
+    """Raise ValueError if no window can train, and warn of another split that has none."""
+    needed = windows.window + (options.horizon or 0)
+    sizes = "'window' and 'horizon'" if options.horizon else "'window'"
+    is_split = bool(windows.row_parts.any())
+    if not (windows.parts == 0).any() and (0 in windows.row_parts or windows.parts.max() == LEFT_OUT):
+        found = ""
+        if not floors().active:  # a site does not tell the number of its rows
+            stretches = np.cumsum(begins_stretch)[windows.row_parts == windows.row_parts.min()]
+            found = f", and the most are {np.bincount(stretches).max():,}"
+        kind = "training rows" if is_split else "rows"
+        advice = "pass more rows" if options.schema else f"pass more rows, or lower {sizes}"
+        raise ValueError(f"a window needs {needed:,} {kind} of one series without a gap{found}; {advice}")
+    for part in ("validation", "test") if options.group is None else ():
+        is_wanted = options.share(part) or PARTS.index(part) in windows.row_parts
+        if is_wanted and PARTS.index(part) not in windows.parts:
+            windows.warnings.append(
+                f"the {part} set is empty, since its rows have no whole window; raise {part!r}, or lower "
+                f"{sizes}"
+            )
+
+
+def _warn_of_short_series(windows: WindowSource, options: DataOptions) -> None:
+    """Name the series without any window. A site tells only its owner."""
+    first_positions = np.flatnonzero(np.diff(windows.series, prepend=-1))
+    has_window = np.isin(windows.series[first_positions], windows.series[windows.parts != LEFT_OUT])
+    short = first_positions[~has_window]
+    if not len(short):
+        return
+    files, _ = places_in_files(windows, short)
+    grids = windows.table.grids
+    names = [name or grids[file].name for name, file in zip(windows.series_names(short), files, strict=True)]
+    needed = windows.window + (options.horizon or 0)
+    warning = Quoting.of(
+        f"some series are left out, as a window needs {needed:,} consecutive rows", some(names)
+    )
+    if floors().active:
+        warn_owner(warning)
+    else:
+        windows.warnings.append(warning)
+
+
+def _summarise(windows: WindowSource, options: DataOptions, steps: timeline.Steps) -> str:
+    """Return a text such as "2 in the order of date, with 1 gap; a window has 96 rows"."""
+    text = f"{windows.series.max() + 1:,} in the order of {windows.time_column or 'their files'}"
+    if windows.time_column is not None:
+        gaps = int(np.count_nonzero(steps.is_gap | steps.is_repeat))
+        text += f", with {counted(gaps, 'gap') if gaps else 'no gaps'}"
+    if steps.is_uneven.any():
+        text += f" and {counted(int(steps.is_uneven.sum()), 'uneven step')}"
+    text += f"; a window has {counted(windows.window, 'row')}"
+    if options.horizon:
+        text += f", and forecasts the next {options.horizon:,}"
+    return text

@@ -1,0 +1,92 @@
+"""Windows as the numbers that a model gets, gathered from the rows for each batch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+import numpy as np
+
+from roleml.library.data.common.rare_values import Take
+from roleml.library.data.common.reader_tools import Array, blocks
+from roleml.library.data.common.schema import Input
+from roleml.library.data.series.rare_steps import rare_steps
+from roleml.library.data.series.timeline import covered_positions
+from roleml.library.data.tables.inputs import Encoder
+
+
+class SortedRows(NamedTuple):
+    """A table's rows by series and time, in which a missing value is the last known one."""
+
+    #: the table's row at each position
+    order: Array
+    #: for each place in a row that has missing values, the position from which each position gets its value
+    donors: Mapping[int, Array]
+
+    def read(self, read_rows: Take, positions: Array) -> Array:
+        """Return the unscaled rows at these positions. `read_rows` returns a copy of the table's rows."""
+        rows = read_rows(self.order[positions])
+        for place, donors in self.donors.items():
+            holes = np.flatnonzero(np.isnan(rows[:, place]))
+            rows[holes, place] = read_rows(self.order[donors[positions[holes]]])[:, place]
+        return rows
+
+    def contributing_rows(self, positions: Array) -> Array:
+        """Return each row of the table once from which these positions get a value."""
+        donors = (each[positions] for each in self.donors.values())
+        return np.asarray(self.order[np.unique(np.concatenate([positions, *donors]))])
+
+
+@dataclass(frozen=True)
+class WindowEncoder:
+    """A function from the last positions of windows to a float32 array `(windows, steps, features)`."""
+
+    sorted_rows: SortedRows
+    rows: Encoder
+    inputs: Sequence[Input]
+    window: int
+    #: the features that a site's rule `min_count` makes equal in all windows, as `(step, features, value)`
+    constants: Sequence[tuple[int, slice, float]] = field(default=())
+
+    @property
+    def warnings(self) -> list[str]:
+        return self.rows.warnings
+
+    @property
+    def _offsets(self) -> Array:
+        return np.arange(1 - self.window, 1)
+
+    def __call__(self, indices: Array) -> Array:
+        rows = self._encode((indices[:, None] + self._offsets).ravel())
+        x = rows.reshape(len(indices), self.window, rows.shape[1])
+        for step, features, value in self.constants:
+            x[:, step, features] = value
+        return x
+
+    def _encode(self, positions: Array) -> Array:
+        return self.rows.encode(self.sorted_rows.read(self.rows.read, positions))
+
+    def without_rare_values(self, indices: Array) -> WindowEncoder:
+        """Return an encoder in which no input singles out a few rows, or a few of these windows."""
+        positions = covered_positions(indices, self.window)
+        rows = self.rows.without_rare_values(self.sorted_rows.contributing_rows(positions))
+        encoder = replace(self, rows=rows)
+        encoded = np.concatenate([encoder._encode(block) for block in blocks(positions, 8192)])
+        ends = np.searchsorted(positions, indices)
+        return replace(encoder, constants=list(self._rare_features(encoded, ends)))
+
+    def _rare_features(self, encoded: Array, ends: Array) -> Iterator[tuple[int, slice, float]]:
+        """Yield the `constants` for the windows that end at some of the `encoded` rows."""
+        begin = 0
+        for column in self.inputs:
+            features = encoded[:, begin : begin + column.width]
+            if column.kind == "category":  # the other inputs would tell which windows lack a rare one
+                flags = (*features.T, features.sum(axis=1))
+                for step in {step for flag in flags for step in rare_steps(flag, ends, self._offsets)}:
+                    yield step, slice(begin, begin + column.width), 0.0
+            else:
+                for at, values in enumerate(features.T, begin):
+                    for step, usual in rare_steps(values, ends, self._offsets).items():
+                        yield step, slice(at, at + 1), usual
+            begin += column.width

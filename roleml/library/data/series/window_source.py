@@ -1,0 +1,119 @@
+"""The source whose samples are windows of a table. It keeps the rows, and gathers windows on demand."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+import numpy as np
+
+from roleml.library.data.common.options import DataOptions
+from roleml.library.data.common.rare_values import Take
+from roleml.library.data.common.reader_tools import LEFT_OUT, Array
+from roleml.library.data.common.schema import Schema
+from roleml.library.data.common.strings import name_of
+from roleml.library.data.series.encoding import SortedRows, WindowEncoder
+from roleml.library.data.series.timeline import covered_positions, last_known
+from roleml.library.data.tables.inputs import Encoder
+from roleml.library.data.tables.table_source import TableSource
+
+
+@dataclass(kw_only=True)
+class WindowSource(TableSource):
+    """Sample `i` is the window whose inputs end at position `i`: see `timeline.py`.
+
+    The arrays of `Source` have an entry for each position. Without the option `group`, `groups` has the
+    blocks for confidence intervals. A forecast has no `labels`, since they would be copies.
+    """
+
+    window: int
+    #: the table's row at each position
+    order: Array
+    #: the number of the series at each position
+    series: Array
+    #: the split of each position's row, whereas `parts` has that of its window
+    row_parts: Array
+    #: True for a position to which no earlier value is carried, such as the first of a series
+    is_first: Array
+    time_column: str | None
+    #: the columns whose values name a series
+    naming_columns: list[str]
+    #: the text of the summary's line on series and gaps
+    summary: str = ""
+
+    @cached_property
+    def sorted_rows(self) -> SortedRows:
+        """The order of the rows, with the origin of each value that replaces a missing one."""
+        donors = {}
+        for place in self.places_of_inputs.tolist():
+            is_known = ~np.isnan(self.table.rows[:, place])
+            if not is_known.all():
+                donors[place] = last_known(is_known[self.order], self.is_first)
+        return SortedRows(self.order, donors)
+
+    def encoder(self, schema: Schema, options: DataOptions) -> Take:
+        rows = Encoder(self.table, schema.inputs, normalize=options.normalize is not False)
+        return WindowEncoder(self.sorted_rows, rows, schema.inputs, self.window)
+
+    def without_rare_values(self, encoder: Take, indices: Array) -> Take:
+        assert isinstance(encoder, WindowEncoder)
+        return encoder.without_rare_values(indices)
+
+    def input_rows(self, indices: Array) -> Array:
+        """Return each row of the table once that is an input of these windows."""
+        return np.asarray(self.order[covered_positions(indices, self.window)])
+
+    def measure_inputs(self, schema: Schema, train: Array, options: DataOptions) -> Schema:
+        """Measure the training rows of the series that have one of the windows `train`. Each counts once."""
+        is_measured = np.isin(self.series, self.series[train]) & (self.row_parts == 0)
+        rows = self.order[is_measured] if is_measured.any() else self.input_rows(train)
+        return super().measure_inputs(schema, np.sort(rows), options)
+
+    def describe_inputs(self, schema: Schema) -> list[tuple[str, str]]:
+        return [("series", self.summary), *super().describe_inputs(schema)]
+
+    def prediction_warnings(self) -> list[str]:
+        return [*super().prediction_warnings(), *self.warnings]
+
+    def prediction_options(self, options: DataOptions) -> DataOptions:
+        return replace(options, time_column=self.time_column)
+
+    def column_values(self, name: str, indices: Array) -> Array:
+        return self.table.values(name, self.order[indices])
+
+    def fingerprints(self, indices: Array, chosen: Array) -> Iterator[Array]:
+        return super().fingerprints(self.order[indices], self.order[chosen])
+
+    def flat_inputs(self, indices: Array) -> Array:
+        return super().flat_inputs(self.order[indices])
+
+    def has_unanswered_end(self) -> bool:
+        """Return True if a series has windows, but its last row does not end one."""
+        has_window = self.parts != LEFT_OUT
+        is_last = np.diff(self.series, append=-1) != 0
+        return bool(np.isin(self.series[is_last & ~has_window], self.series[has_window]).any())
+
+    def series_names(self, positions: Array) -> list[str | None]:
+        """Return the name of the series at each position, such as "north/pump 3", or None without one."""
+        _, first, places = np.unique(self.series[positions], return_index=True, return_inverse=True)
+        chosen = positions[first]
+        columns = [self.owners[chosen], *(self.column_values(name, chosen) for name in self.naming_columns)]
+        names = [
+            "/".join(dict.fromkeys(name_of(value) for value in values if value is not None)) or None
+            for values in zip(*columns, strict=True)
+        ]
+        return [names[place] for place in places.tolist()]
+
+
+def input_rows(source: TableSource, indices: Array) -> Array:
+    """Return the table's rows that are inputs of these samples, which are windows or single rows."""
+    return source.input_rows(indices) if isinstance(source, WindowSource) else indices
+
+
+def places_in_files(source: TableSource, indices: Array) -> tuple[Array, Array]:
+    """Return the number of the file of each sample's last row, and that row's number there, both from 0."""
+    rows = source.order[indices] if isinstance(source, WindowSource) else indices
+    begins = np.cumsum([0, *source.table.sizes])
+    files = np.searchsorted(begins, rows, side="right") - 1
+    return files, rows - begins[files]

@@ -1,0 +1,213 @@
+"""`Data` whose samples are windows of a table, or whose targets are their own inputs: see `series/`."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property, partial
+from typing import Any
+
+import numpy as np
+
+from roleml.library.data.batching.batches import Share
+from roleml.library.data.common.batch_transform import BatchTransform
+from roleml.library.data.common.options import DataOptions
+from roleml.library.data.common.rare_values import Take
+from roleml.library.data.common.reader_tools import Array
+from roleml.library.data.common.schema import Input, Schema
+from roleml.library.data.common.source import Source
+from roleml.library.data.divided_data import Data
+from roleml.library.data.series.cutting import require_table
+from roleml.library.data.series.division import divide_windows
+from roleml.library.data.series.forecasts import Forecasts
+from roleml.library.data.series.options import check_schema
+from roleml.library.data.series.reconstruction import (
+    ScaledByOwner,
+    measure_own_scales,
+    read_marks,
+    without_rare_marks,
+)
+from roleml.library.data.series.schemas import series_schema
+from roleml.library.data.series.window_source import WindowSource
+from roleml.library.data.splits.parts import Parts
+from roleml.library.data.splits.sample_hashes import checksum
+from roleml.library.data.splits.site_rules import counted_indices
+from roleml.library.data.splits.targets import Targets
+from roleml.library.data.tables.table_source import TableSource
+from roleml.library.floors import floors
+
+
+def divide(name: str, source: Source, options: DataOptions, stored_parts: Mapping[str, Any] | None) -> Data:
+    """Return the `Data` of a source, in the class that the options need. See `Data` for the arguments."""
+    if options.schema:
+        check_schema(Schema.of(options.schema), options)
+    if options.window or options.reconstructs:
+        return SeriesData(name, source, options, stored_parts)
+    return Data(name, source, options, stored_parts)
+
+
+class GatheredTargets(Targets):
+    """The targets of a forecast or a reconstruction. `y` has their shape, but only zeros, and no memory."""
+
+    def __init__(self, name: str, source: Source, options: DataOptions) -> None:
+        super().__init__(name, source, replace(options, task=None))
+        self.task = "regression"
+
+    def set_shape(self, shape: tuple[int, ...]) -> None:
+        self.y = np.broadcast_to(np.float32(0), (len(self.usable), *shape))
+
+    @property
+    def has_value_columns(self) -> bool:
+        return False  # `SeriesShare` counts their rare values among the rows
+
+    def are_distributions(self, indices: Array, *, along_last: bool = False) -> bool:
+        return False
+
+
+class SeriesShare(Share):
+    """The samples of one split or client, whose targets are gathered with each batch."""
+
+    #: None if the targets are the inputs
+    forecasts: Forecasts | None = None
+
+    def read(self, positions: Sequence[int] | Array) -> tuple[Array, Array]:
+        indices = self.indices[np.asarray(positions, int)]
+        x = self.take_inputs(indices)
+        return x, x.copy() if self.forecasts is None else self.forecasts(indices)
+
+    def marks(self) -> Array | None:
+        """Return the `read_marks` of these samples, or None without the option `anomalies`."""
+        marks = self.data.marks
+        return None if marks is None else without_rare_marks(marks[self.indices])
+
+
+class SeriesData(Data):
+    """The result of `read` with `window`, or for a reconstruction."""
+
+    source: TableSource
+
+    def __init__(
+        self, name: str, source: Source, options: DataOptions, stored_parts: Mapping[str, Any] | None = None
+    ) -> None:
+        table = source if isinstance(source, WindowSource) else require_table(source, "reconstruct")
+        super().__init__(name, table, options, stored_parts)
+        if isinstance(self.targets, GatheredTargets):
+            self.targets.set_shape(self.schema.target_shape)
+        self.forecasts = None
+        if isinstance(table, WindowSource) and options.horizon:
+            self.forecasts = Forecasts.of(table, self.schema)
+        column = table.column_named(options.anomalies)
+        #: the `read_marks` of all samples, or None without the option `anomalies`
+        self.marks = None if column is None else read_marks(table, column)
+        #: the results of `own_inputs`, and the owner of each sample. All copies of these data share both.
+        self._own_inputs: dict[int | None, list[Input]] = {}
+        self._owners = self._number_owners() if options.reconstructs else None
+
+    def _read_targets(self) -> Targets:
+        if self.options.horizon or self.options.reconstructs:
+            return GatheredTargets(self.name, self.source, self.options)
+        return super()._read_targets()
+
+    def _parts_for(self, options: DataOptions) -> Parts:
+        if isinstance(self.source, WindowSource):
+            return divide_windows(self.source, self.targets, options)
+        return super()._parts_for(options)
+
+    def _infer_schema(self) -> Schema:
+        options = self.options
+        return series_schema(
+            super()._infer_schema(),
+            window=options.window or 0,
+            horizon=options.horizon or 0,
+            reconstructs=options.reconstructs,
+        )
+
+    def _make_share(self, part: str, client: int | str | None) -> Share:
+        if not isinstance(self.targets, GatheredTargets):
+            return super()._make_share(part, client)
+        indices = self.indices(part, client)
+        number = self._client_number(client) if self.clients else None
+        transform = BatchTransform(self.schema, part, self.options)
+        share = SeriesShare(self._take, indices, None, self.schema, transform, data=self, client=number)
+        share.forecasts = self.forecasts
+        counted = self._counted(part, client)
+        if self._owners is not None:
+            share.take_inputs = self._reader_of_all_owners(part)
+        elif self.forecasts is not None and len(counted):
+            share.take_inputs = self.source.without_rare_values(self._take, counted)
+            share.forecasts = self.forecasts.without_rare_values(counted)
+        return share
+
+    def _counted(self, part: str, client: int | str | None) -> Array:
+        """Return the samples among which `min_count` looks for rare values, or none without that rule."""
+        if floors().least_rows == 1:
+            return np.empty(0, int)
+        return counted_indices(self.parts, part, client, self.indices(part, client))
+
+    def labels(self, indices: Array) -> Array:
+        if self.forecasts is not None:
+            return self.forecasts(indices)
+        if self._owners is not None:
+            return self._reader_of_all_owners("all")(indices)
+        return super().labels(indices)
+
+    @cached_property
+    def leaks(self) -> list[str]:
+        return []  # the search compares labelled rows that were split at random
+
+    @property
+    def beginning(self) -> dict[str, Any] | None:
+        """The number of `rows`, and a `checksum` that stays the same while the series only grow.
+
+        It is None unless each series is split in time.
+        """
+        source = self.source
+        options = self.options
+        if not isinstance(source, WindowSource) or options.group or not options.share("test"):
+            return None
+        digest = hashlib.sha256(repr((options.test, options.share("validation"))).encode())
+        first = np.flatnonzero(source.is_first)
+        digest.update(checksum(source, first).encode())
+        if source.times is not None:
+            digest.update(source.times[first].tobytes())
+        return {"checksum": digest.hexdigest()[:16], "rows": len(source.order)}
+
+    # The clients' own scales
+
+    def _number_owners(self) -> Array:
+        """Return each sample's client. The clients that are held out follow those that train."""
+        owners = np.zeros(len(self.source.parts), np.int32)
+        for number in range(len(self.clients)):
+            owners[self.parts.indices("all", number)] = number
+        for number, name in enumerate(self.parts.held_out, len(self.clients)):
+            owners[self.source.owners == name] = number
+        return owners
+
+    def own_inputs(self, owner: int | None) -> list[Input]:
+        """Return the input columns with the scales of a client's training rows, or of all with None.
+
+        The numbers after those of `clients` stand for the clients that are held out, with all their rows.
+        """
+        if owner not in self._own_inputs:
+            if owner is None or owner < len(self.clients):
+                indices = self.indices("train", owner)
+            else:
+                indices = np.intersect1d(self.indices("all"), np.flatnonzero(self._owners == owner))
+            if not len(indices):
+                indices = self.indices("all")
+            self._own_inputs[owner] = measure_own_scales(self.source, self.schema.inputs, indices)
+        return self._own_inputs[owner]
+
+    def own_reader(self, part: str, owner: int | None) -> Take:
+        """Return a function that reads samples of a split with the scales of `own_inputs`."""
+        take = self.source.encoder(replace(self.schema, inputs=self.own_inputs(owner)), self.options)
+        counted = self._counted(part, owner if owner is not None and owner < len(self.clients) else None)
+        return self.source.without_rare_values(take, counted) if len(counted) else take
+
+    def _reader_of_all_owners(self, part: str) -> Take:
+        """Return a function that reads each sample of a split with the scales of its own client."""
+        assert self._owners is not None
+        if not self.clients:
+            return self.own_reader(part, None)
+        return ScaledByOwner(self._owners, partial(self.own_reader, part), self.schema.shape)

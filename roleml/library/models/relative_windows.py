@@ -1,0 +1,46 @@
+"""The form in which the built-in perceptron sees a window that it forecasts.
+
+Each column becomes its difference from its last value, in the unit of that difference within the window.
+This is reversible instance normalisation (Kim et al., ICLR 2022) around the last value (Zeng et al., AAAI
+2023). One model then serves clients whose series have very different levels and amplitudes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+Array = npt.NDArray[Any]
+
+#: the unit of a column that is constant within a window
+_SMALLEST_UNIT = 1e-4
+
+
+class RelativeWindows:
+    """The conversion of flattened windows of so many `steps`, whose last columns are the targets.
+
+    `scale` has the means and the deviations that convert these columns to the unit of the targets.
+    """
+
+    def __init__(self, steps: int, scale: Sequence[Sequence[float]]) -> None:
+        self._steps = steps
+        self._mean, self._deviation = np.array(scale, float)
+
+    def standardise(self, x: Array, outputs: int) -> tuple[Array, Array, Array]:
+        """Return a network's inputs, and the offset and the factor that make its outputs a forecast."""
+        windows = x.reshape(len(x), self._steps, -1)
+        targets = len(self._mean)
+        last = windows[:, -1]
+        changes = windows - last[:, None]
+        unit = np.sqrt(np.square(changes).mean(axis=1)) + _SMALLEST_UNIT
+        if self._steps == 1:  # nothing tells the size of a change
+            unit = np.ones_like(last)
+        changes /= unit[:, None]
+        changes[:, -1] = last  # its change is always 0, so this step has room for the levels
+        horizon = outputs // targets
+        offset = np.tile(last[:, -targets:] * self._deviation + self._mean, horizon)
+        factor = np.tile(unit[:, -targets:] * self._deviation, horizon)
+        return changes.reshape(x.shape), offset, factor

@@ -1,0 +1,97 @@
+"""New rows for a model of windows or of reconstruction, and the row to which each answer belongs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import datetime, timedelta
+from pathlib import PurePath
+from typing import Any
+
+import numpy as np
+
+from roleml.library.data.common.rare_values import Take
+from roleml.library.data.common.reader_tools import LEFT_OUT, Array, blocks
+from roleml.library.data.common.strings import some
+from roleml.library.data.preparation import Preparation
+from roleml.library.data.series.reconstruction import ScaledByOwner
+from roleml.library.data.series.window_source import WindowSource, places_in_files
+from roleml.library.prediction.calibration import OWN, Calibration
+
+_EPOCH = datetime.fromisoformat("1970-01-01")
+_MEASURE_OWN = "pass rows of its normal operation as federated.load(..., reference=...) or --reference"
+
+
+class NewSeries:
+    """The samples in some new rows: one for each row that ends a whole window, by series and time.
+
+    Raises:
+        ValueError: the rows do not fit the model or are too few, or no calibration belongs to them.
+    """
+
+    def __init__(
+        self, preparation: Preparation, samples: Any, calibrations: Mapping[str, Calibration]
+    ) -> None:
+        self._preparation = preparation
+        self._source = preparation.read_series(samples)
+        self._indices = np.flatnonzero(self._source.parts != LEFT_OUT)
+        self._calibrations = list(calibrations.values())
+        self._take: Take
+        if preparation.schema.reconstructs:
+            self._owners = self._choose_calibrations(list(calibrations))
+            self._take = ScaledByOwner(self._owners, self._calibrated_reader, preparation.schema.shape)
+        else:
+            self._take = preparation.checked_encoder(self._source)
+
+    def blocks(self, size: int) -> Iterator[tuple[Array, Array]]:
+        """Yield the indices of up to `size` samples at a time, with the model's inputs for them."""
+        return ((indices, self._take(indices)) for indices in blocks(self._indices, size))
+
+    def thresholds(self, indices: Array) -> list[float | None]:
+        """Return the threshold of each sample's client."""
+        return [self._calibrations[owner].threshold for owner in self._owners[indices].tolist()]
+
+    def places(self, indices: Array) -> list[dict[str, Any]]:
+        """Return each sample's `row` from 0, `series` and `time`. With several files, also its `file`."""
+        source = self._source
+        files, rows = places_in_files(source, indices)
+        columns: dict[str, list[Any]] = {}
+        if len(source.table.grids) > 1:
+            columns["file"] = [source.table.grids[file].name for file in files.tolist()]
+        columns["row"] = rows.tolist()
+        if isinstance(source, WindowSource):
+            columns |= {"series": source.series_names(indices), "time": _times(source, indices)}
+        return [dict(zip(columns, values, strict=True)) for values in zip(*columns.values(), strict=True)]
+
+    def _calibrated_reader(self, owner: int) -> Take:
+        schema = self._calibrations[owner].applied_to(self._preparation.schema)
+        return self._preparation.checked_encoder(self._source, schema)
+
+    def _choose_calibrations(self, clients: list[str]) -> Array:
+        """Return each sample's place among the `clients`. The rows name their client, or their file does."""
+        source = self._source
+        if not clients:
+            raise ValueError(f"the model needs a device's own scales and threshold; {_MEASURE_OWN}")
+        if len(clients) == 1 or OWN in clients:
+            return np.full(len(source.parts), clients.index(OWN) if OWN in clients else 0)
+        numbers = {name: number for number, name in enumerate(clients)}
+        stems = [PurePath(grid.name.removesuffix(".gz")).stem for grid in source.table.grids]
+        files, _ = places_in_files(source, np.arange(len(source.parts)))
+        names = (owner or stems[file] for owner, file in zip(source.owners, files, strict=True))
+        owners = np.array([numbers.get(name, -1) for name in names])
+        if (owners[self._indices] < 0).any():
+            raise ValueError(
+                f"each client has its own scales and threshold; name one of {some(clients)}, as in "
+                "run.for_client(NAME), federated.load(..., client=NAME) or --client NAME. For another "
+                f"device, {_MEASURE_OWN}"
+            )
+        return owners
+
+
+def _times(source: WindowSource, indices: Array) -> list[Any]:
+    """Return the time of each window's last row: a `datetime`, a number, or None without a time column."""
+    if source.times is None or source.time_column is None:
+        return [None] * len(indices)
+    times = source.times[indices].tolist()
+    if source.table.columns[source.time_column].kind == "date":  # a float of days is exact to 10 microseconds
+        return [_EPOCH + timedelta(seconds=round(days * 86400, 5)) for days in times]
+    return [int(time) if time.is_integer() else time for time in times]

@@ -1,0 +1,307 @@
+"""Training on windows, forecasts and learning without labels, from the files to a prediction."""
+
+from __future__ import annotations
+
+import csv
+import json
+import runpy
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pytest
+import torch
+from sklearn.cluster import KMeans
+from sklearn.decomposition import PCA
+from sklearn.ensemble import IsolationForest
+from sklearn.linear_model import LogisticRegression, Ridge
+from sklearn.metrics import roc_auc_score
+from sklearn.neural_network import MLPRegressor
+from torch import nn
+
+from roleml import federated
+from roleml.cli.main import main
+from roleml.core.builders.errors import ConfigError
+from roleml.library.caveats import CaveatKind
+from tests.manual import DOCS, write_named_blocks
+
+ROWS = 300
+SHORT = {"rounds": 2, "quiet": True}
+FORECAST = {"target": "load", "window": 12, "horizon": 3, "ignore": ["fault"], **SHORT}
+DETECTION = {"target": False, "window": 4, "anomalies": "fault", **SHORT}
+long = pytest.mark.long
+
+
+def readings(level: float, seed: int, rows: int = ROWS) -> pd.DataFrame:
+    """Return hourly readings with a period of 12 rows. In a fault, the heat no longer follows the load."""
+    random = np.random.default_rng(seed)
+    hours = np.arange(rows)
+    wave = np.sin(hours * np.pi / 6 + seed)
+    has_fault = (hours >= 270) & (hours < 290)
+    return pd.DataFrame(
+        {
+            "time": pd.date_range("2026", periods=rows, freq="h"),
+            "load": level * (3 + wave + 0.05 * random.normal(size=rows)),
+            "heat": level + np.where(has_fault, 3 - wave, wave) + 0.05 * random.normal(size=rows),
+            "fault": has_fault.astype(int),
+        }
+    )
+
+
+@pytest.fixture(autouse=True)
+def tables(in_own_folder: None) -> dict[str, pd.DataFrame]:
+    found = {"north": readings(10, 0), "south": readings(40, 1)}
+    Path("meters").mkdir()
+    for name, table in found.items():
+        table.to_csv(f"meters/{name}.csv", index=False)
+    return found
+
+
+def forecast_errors(run: Any, table: pd.DataFrame) -> tuple[np.ndarray, np.ndarray]:
+    """Return the errors of `predict` and of the last value, for the windows whose targets are test rows."""
+    answers = [each for each in run.predict(table) if 239 <= each["row"] < ROWS - 3]
+    truth = np.array([table["load"][each["row"] + 1 : each["row"] + 4] for each in answers])
+    last = table["load"][[each["row"] for each in answers]].to_numpy()
+    return np.array([each["prediction"] for each in answers]) - truth, last[:, None] - truth
+
+
+def test_a_forecast_is_scored_against_the_last_value_and_plotted(tables: dict[str, pd.DataFrame]) -> None:
+    run = federated.train("mlp", "meters", **{**FORECAST, "rounds": 3, "epochs": 4})
+    errors, of_last_value = np.concatenate([forecast_errors(run, table) for table in tables.values()], axis=1)
+    assert run.result["test_mae"] == pytest.approx(np.abs(errors).mean(), rel=1e-4)
+    assert run.result["test_rmse"] == pytest.approx(np.sqrt(np.mean(errors**2)), rel=1e-4)
+    assert run.result["clients.test_mae.baseline"] == pytest.approx(np.abs(of_last_value).mean(), rel=1e-4)
+    assert run.metrics[-1]["val_mae"] < 0.2 * np.abs(of_last_value).mean(), "only the test rows have a fault"
+    assert run.result["test_mae.ci_low"] < run.result["test_mae"] < run.result["test_mae.ci_high"]
+    assert "by always predicting the last value" in str(run)
+    (north, _) = json.loads((run.folder / "forecasts.json").read_text())["examples"]
+    np.testing.assert_allclose(north["truth"], tables["north"]["load"][240:], rtol=1e-6)
+    assert "<h2>Forecasts</h2>" in (run.folder / "report.html").read_text(encoding="utf-8")
+    tested = federated.evaluate(run, "meters", quiet=True)
+    assert tested.result["test_samples"] == 2 * (ROWS - 14)
+    assert "by always predicting the last value" in str(tested)
+
+
+def test_predict_names_the_row_series_and_time(
+    tables: dict[str, pd.DataFrame], capsys: Any, caplog: Any
+) -> None:
+    both = pd.concat(table.assign(meter=name) for name, table in tables.items())
+    run = federated.train("mlp", both, series="meter", clients=2, **FORECAST)
+    latest = both[both["time"] >= "2026-01-12 23:00"].sample(frac=1, random_state=0).reset_index(drop=True)
+    answers = federated.load(run).predict(latest)
+    assert answers == run.predict(latest)
+    assert len(answers) == 4
+    for answer in answers:
+        assert (answer["series"], answer["time"]) == tuple(latest.loc[answer["row"], ["meter", "time"]])
+    assert answers[-1]["time"] == datetime.fromisoformat("2026-01-13 11:00")
+    in_order = tables[answers[-1]["series"]][["heat", "load"]].to_numpy()[-12:]
+    assert run.predict(in_order)[0]["prediction"] == pytest.approx(answers[-1]["prediction"])
+
+    latest.to_csv("latest.csv", index=False)
+    capsys.readouterr()
+    assert main(["predict", str(run.folder), "latest.csv"]) == 0
+    lines = list(csv.DictReader(capsys.readouterr().out.splitlines()))
+    assert [(int(line["row"]) - 1, line["series"]) for line in lines] == [
+        (a["row"], a["series"]) for a in answers
+    ]
+    assert list(map(float, lines[-1]["prediction"].split("|"))) == pytest.approx(answers[-1]["prediction"])
+
+    with pytest.raises(ValueError, match="needs 12 rows of one series without a gap, and the most are 5"):
+        run.predict(both.tail(5))
+    with pytest.raises(ValueError, match="no column 'meter'"):
+        run.predict(latest.drop(columns="meter"))
+    run.predict(both.tail(40).drop(range(285, 295)))
+    assert "the latest rows of a series follow a gap" in caplog.text
+
+
+class Recurrent(nn.Module):
+    def __init__(self, columns: int, outputs: int, horizon: int = 0) -> None:
+        super().__init__()
+        self.lstm = nn.LSTM(columns, 16, batch_first=True)
+        self.head = nn.Linear(16, outputs)
+        self.shape = (horizon, -1) if outputs > horizon > 0 else (-1,)
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        return self.head(self.lstm(x)[0][:, -1]).unflatten(1, self.shape)
+
+
+@pytest.mark.parametrize("target", [["load"], ["load", "heat"]])
+@pytest.mark.parametrize(
+    ("model", "options"),
+    [
+        ("mlp", {}),
+        (Recurrent, {"optimizer": "adam", "lr": 0.03}),
+        (Ridge(), {}),
+        (MLPRegressor(learning_rate_init=0.01), {}),
+    ],
+)
+def test_each_kind_of_model_forecasts(model: Any, options: dict, target: list, tables: dict) -> None:
+    table = tables["south"].drop(columns="fault")[:260]
+    run = federated.train(
+        model, table, target=target, window=12, horizon=3, clients=2, rounds=8, quiet=True, **options
+    )
+    assert run.result["test_r2"] > 0.7
+    (answer,) = federated.load(run, model).predict(table[:12])
+    truth = table[target][12:15].to_numpy().squeeze()
+    np.testing.assert_allclose(answer["prediction"], truth, rtol=0.2)
+
+
+@pytest.mark.parametrize("model", ["mlp", Recurrent, LogisticRegression()])
+def test_windows_show_what_single_rows_cannot(model: Any, tables: dict[str, pd.DataFrame]) -> None:
+    table = tables["north"][["time", "load"]].assign(
+        trend=lambda t: np.where(t["load"].diff(2) > 0, "up", "down")
+    )
+    options = {"optimizer": "adam", "lr": 0.03} if model is Recurrent else {}
+    run = federated.train(model, table, target="trend", window=3, clients=2, rounds=8, quiet=True, **options)
+    assert run.result["test_accuracy"] > 0.8
+    assert run.predict_proba(table[:10]).shape == (8, 2)
+    assert [each["prediction"] for each in run.predict(table[["time", "load"]][:3])] == ["up"]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"architecture": "gossip"},
+        {"updates": "secure-sum"},
+        pytest.param({"architecture": "hierarchy"}, marks=long),
+        pytest.param({"architecture": "async"}, marks=long),
+        pytest.param({"architecture": "local"}, marks=long),
+        pytest.param({"architecture": "pooled"}, marks=long),
+        pytest.param({"baselines": True}, marks=long),
+        pytest.param({"epsilon": 50}, marks=long),
+        pytest.param({"workers": 2}, marks=long),
+    ],
+    ids=str,
+)
+def test_other_architectures_forecast_and_detect(options: dict[str, Any], tables: dict) -> None:
+    run = federated.train("mlp", "meters", **FORECAST, **options)
+    assert len(run.predict(tables["north"])[-1]["prediction"]) == 3
+    assert any(name.endswith("mae") for name in run.result)
+    run = federated.train("mlp", "meters", **DETECTION, **options)
+    assert any(name.endswith("auc") for name in run.result)
+    assert run.for_client("north").predict(tables["north"])[-1]["threshold"] > 0
+
+
+@pytest.mark.parametrize("options", [FORECAST, DETECTION, {"target": False, **SHORT}])
+def test_a_resumed_run_ends_like_an_uninterrupted_one(options: dict[str, Any]) -> None:
+    whole = federated.train("mlp", "meters", **{**options, "rounds": 3})
+    federated.train("mlp", "meters", checkpoint="saved", output="run", **options)
+    resumed = federated.train(
+        "mlp", "meters", checkpoint="saved", output="run", resume=True, **{**options, "rounds": 3}
+    )
+    assert resumed.predict("meters") == whole.predict("meters")
+
+
+def test_start_from_on_grown_files_tests_on_unseen_rows() -> None:
+    def may_have_trained(table: pd.DataFrame) -> bool:
+        run = federated.train("mlp", table, clients=2, start_from=first, **FORECAST)
+        return any(caveat.kind is CaveatKind.MAY_TEST_ON_TRAINED_ROWS for caveat in run.caveats)
+
+    table = readings(10, 0, 500)
+    first = federated.train("mlp", table[100:400], clients=2, **FORECAST)
+    assert not may_have_trained(table[100:])
+    assert may_have_trained(table[:400])
+    with pytest.raises(ConfigError, match="has learnt with 'window: 12'"):
+        federated.train("mlp", table, start_from=first, **{**FORECAST, "window": 6})
+
+
+def test_each_client_flags_anomalies_at_its_own_threshold(
+    tables: dict[str, pd.DataFrame], capsys: Any
+) -> None:
+    run = federated.train("mlp", "meters", anomaly_quantile=0.9, **{**DETECTION, "rounds": 5})
+    tested = []
+    for name, table in tables.items():
+        answers = pd.DataFrame(run.for_client(name).predict(table.drop(columns="fault"))).set_index("row")
+        scaled = table[["load", "heat"]].pipe(lambda t: (t - t[:210].mean()) / t[:210].std(ddof=0)).to_numpy()
+        last = scaled[None, -4:]
+        assert answers["score"].iloc[-1] == pytest.approx(
+            np.mean((run.model.scores(last) - last.ravel()) ** 2), rel=1e-3
+        )
+        assert answers["threshold"].iloc[0] == pytest.approx(
+            answers["score"].loc[210:239].quantile(0.9), rel=1e-4
+        )
+        assert answers["anomaly"].equals(answers["score"] > answers["threshold"])
+        assert answers["anomaly"].loc[272:289].all()
+        assert run.predict(f"meters/{name}.csv")[-1]["threshold"] == answers["threshold"].iloc[-1]
+        tested.append(answers.join(table["fault"]).loc[240:])
+    both = pd.concat(tested)
+    assert run.result["test_auc"] == pytest.approx(roc_auc_score(both["fault"], both["score"]), abs=0.002)
+    assert "0.9 quantile of each client's own validation scores" in str(run)
+    with pytest.raises(ValueError, match="name one of north, south"):
+        run.predict(tables["north"])
+
+    capsys.readouterr()
+    assert main(["predict", str(run.folder), "meters/south.csv", "--threshold", "1e6"]) == 0
+    assert {line["anomaly"] for line in csv.DictReader(capsys.readouterr().out.splitlines())} == {"False"}
+    other = readings(5000, 7)
+    flags = [each["anomaly"] for each in federated.load(run, reference=other[:200]).predict(other)]
+    assert np.mean(flags[:260]) < 0.25
+    assert all(flags[270:285])
+    assert federated.evaluate(run, "meters", anomalies="fault", quiet=True).result["test_auc"] > 0.9
+
+
+@pytest.mark.parametrize(
+    ("model", "options"),
+    [
+        (nn.Sequential(nn.Linear(2, 1), nn.Linear(1, 2)), {"loss": "mse"}),
+        (nn.Sequential(nn.Linear(2, 1), nn.Linear(1, 2)), {"window": 3}),
+        (nn.Sequential(nn.Flatten(), nn.Linear(6, 2), nn.Linear(2, 6)), {"window": 3, "lr": 0.2}),
+        (
+            MLPRegressor(hidden_layer_sizes=(2,), activation="identity", learning_rate_init=0.03),
+            {"window": 3},
+        ),
+        ("mlp", {}),
+    ],
+)
+def test_a_model_learns_to_reconstruct_a_table_without_labels(
+    model: Any, options: dict, tables: dict
+) -> None:
+    table = tables["north"].drop(columns="fault")
+    run = federated.train(model, table[:260], target=False, clients=2, rounds=12, quiet=True, **options)
+    assert run.result["test_loss"] < 0.3
+    scores = federated.load(run, model).scores(table)
+    assert scores[-25:-15].min() > 2 * np.median(scores)
+
+
+@pytest.mark.parametrize(
+    ("model", "options", "message"),
+    [
+        (KMeans(), {"target": False}, "is KMeans, which RoleML cannot train"),
+        (PCA, {"target": False}, "is PCA, which RoleML cannot train"),
+        (IsolationForest(), DETECTION, "is IsolationForest, which RoleML cannot train"),
+        (Ridge(), DETECTION, "not an autoencoder"),
+        ("trees", {"target": "fault", "window": 3}, "'window' has no effect on trees"),
+        (Recurrent, {**FORECAST, "epsilon": 8, "of": "records"}, "a row is in many windows"),
+        (nn.Linear(3, 3), {"target": False, "epsilon": 8, "of": "records"}, "own scales"),
+        ("mlp", {**DETECTION, "metric": "auc"}, "only the test uses"),
+        ("mlp", {**DETECTION, "columns": ["load", "fault"]}, "never an input"),
+    ],
+)
+def test_what_cannot_work_is_rejected_before_the_run(
+    model: Any, options: dict[str, Any], message: str
+) -> None:
+    with pytest.raises(ConfigError, match=message):
+        federated.train(model, "meters", **options)
+    assert not Path("runs").exists()
+
+
+@pytest.mark.parametrize("options", [FORECAST, DETECTION])
+def test_the_export_recipe_makes_the_same_windows(options: dict[str, Any], tables: dict) -> None:
+    random = np.random.default_rng(0)
+    both = pd.concat(
+        table.assign(meter=name, mode=random.choice(["eco", "max", None], ROWS))
+        for name, table in tables.items()
+    )
+    both["heat"] = both["heat"].mask(random.random(len(both)) < 0.1)
+    both.drop(range(100, 110)).sample(frac=1, random_state=0).to_csv("both.csv", index=False)
+    run = federated.train("mlp", "both.csv", series="meter", clients=2, **options)
+    write_named_blocks(Path(), DOCS / "train/predict.md")
+    description = json.loads((run.folder / "predictor.json").read_text())
+    scales = run.calibrations[""].scales if run.calibrations else None
+    x = runpy.run_path("preprocessing.py")["preprocess"]("both.csv", description, scales)
+    outputs = run.model.scores(x)
+    if scales:
+        outputs = np.square(outputs - x.reshape(outputs.shape)).mean(axis=1)
+    np.testing.assert_allclose(outputs, run.scores("both.csv"), rtol=1e-3)
