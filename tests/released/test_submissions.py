@@ -204,6 +204,7 @@ def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
         needs_own_code = options.get("model") in (
             "some/model",
             "./chat",
+            "./reasoner",
         ) or "released_readers" in options.get("reader", "")
         assert re.search(refusals.get(answer, has_feature if needs_own_code else "accepted"), line), options
 
