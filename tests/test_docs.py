@@ -175,12 +175,21 @@ PRINTS = {
 }
 
 
+def with_marks(pages: list[Path]) -> list[object]:
+    """Return the pages as a test's rows. Those that a newcomer reads later run in `make test-long`."""
+    first_parts = ("get-started", "train")
+    return [
+        pytest.param(page, id=page.name, marks=[] if page.parent.name in first_parts else [pytest.mark.long])
+        for page in pages
+    ]
+
+
 def program_of(page: Path) -> str:
     """Return all Python code of a page."""
     return "\n".join(code_blocks(page, "python"))
 
 
-@pytest.mark.parametrize("page", WITH_CODE, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", with_marks(WITH_CODE))
 def test_the_python_of_a_page_runs_from_top_to_bottom(page: Path, tmp_path: Path) -> None:
     prepare(tmp_path, page)
     (tmp_path / "page.py").write_text(program_of(page), encoding="utf-8")
@@ -188,7 +197,7 @@ def test_the_python_of_a_page_runs_from_top_to_bottom(page: Path, tmp_path: Path
     assert code == 0, said
 
 
-@pytest.mark.parametrize("page", WITH_COMMANDS, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", with_marks(WITH_COMMANDS))
 def test_the_commands_of_a_page_run_from_top_to_bottom(page: Path, tmp_path: Path) -> None:
     prepare(tmp_path, page)
     said = type_in(tmp_path, commands_to_run(page))

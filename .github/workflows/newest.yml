@@ -1,5 +1,6 @@
 # A new release of a dependency can break RoleML without any commit, so this workflow also runs each week.
-name: newest versions
+# The tests that `make test` leaves out run only then, or by hand before a release.
+name: newest versions and long tests
 
 on:
   push:
@@ -29,3 +30,21 @@ jobs:
           python-version: "3.14" # the newest one with wheels for all extras
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # tests create network namespaces
       - run: make test-newest
+
+  long:
+    name: make test-long
+    if: github.event_name != 'push'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    env:
+      PIP_EXTRA_INDEX_URL: https://download.pytorch.org/whl/cpu
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: make test-long

@@ -55,7 +55,7 @@ def with_each_value(runs: list[dict[str, str]]) -> list[dict[str, str]]:
     return chosen
 
 
-#: `make combinations` runs each pair of values, and `make test` each value
+#: `make combinations` runs each pair of values, and `make test` with `make test-long` each value
 ALL = bool(os.environ.get("ROLEML_ALL_COMBINATIONS"))
 PAIRS = covering(OPTIONS, is_refused)
 RUNS = PAIRS if ALL else with_each_value(PAIRS)
@@ -131,6 +131,7 @@ def predictions(module: nn.Module, where: str, **options: Any) -> Any:
     return federated.train(module, (X, Y), device=where, quiet=True, **options).predict_proba(X)
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize("options", RUNS, ids=lambda run: "-".join(run.values()).replace(" ", "+"))
 def test_a_combination_gives_the_weights_of_the_cpu(options: Run) -> None:
     # another rounding can change the level of a quantised number, or the numbers that 'top-k' sends

@@ -55,6 +55,7 @@ def save_tiny_model() -> str:
     return str(folder)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("algorithm", ["fedavg", "fedprox"])
 def test_lightning_has_the_results_of_the_cpu(algorithm: str) -> None:
     wanted = predictions(Classifier(), "cpu", algorithm=algorithm, clients=2)
@@ -64,6 +65,7 @@ def test_lightning_has_the_results_of_the_cpu(algorithm: str) -> None:
     np.testing.assert_allclose(found, wanted, atol=TOLERANCE)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("name", ["OwnWarmUp", "FineTuning", "MovingAverage", "CarriesOver"])
 def test_the_objects_of_a_lightning_client_follow_it_to_the_device(name: str) -> None:
     runs = [

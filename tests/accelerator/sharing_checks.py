@@ -96,6 +96,7 @@ def wide() -> nn.Module:
     return nn.Sequential(nn.Linear(4, 128), nn.Linear(128, 128), Watch(), nn.Linear(128, 2))
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("architecture", ARCHITECTURES)
 def test_forty_clients_need_at_most_two_copies_more_than_a_plain_loop(architecture: str) -> None:
     x = torch.randn(320, 4, generator=torch.Generator().manual_seed(0))
@@ -165,6 +166,7 @@ VARIANTS = {
 }
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_a_model_that_waits_on_the_cpu_has_the_results_of_the_cpu(variant: str, caplog: Any) -> None:
     found, wanted = (
@@ -175,6 +177,7 @@ def test_a_model_that_waits_on_the_cpu_has_the_results_of_the_cpu(variant: str, 
     assert "one after the other" not in caplog.text
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("algorithm", ["fedavg", "fedprox", Near])
 def test_simulated_devices_pause_side_by_side(algorithm: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     together, pauses = threading.Barrier(3), []

@@ -6,7 +6,7 @@ To add a kind, add a row to `KINDS`.
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -144,12 +144,22 @@ class Study:
         np.testing.assert_array_equal(predictor.predict(self.x), self.whole.predict(self.x))
 
 
-@pytest.fixture(
-    scope="module",
-    params=[
-        pytest.param(name, marks=[pytest.mark.each_backend] if "keras" in name else []) for name in KINDS
-    ],
-)
+def for_each_kind(quick_kinds: Collection[str]) -> pytest.MarkDecorator:
+    """Run a test for each kind of model. All but `quick_kinds` run in `make test-long`."""
+    rows = []
+    for name in KINDS:
+        marks = [] if name in quick_kinds else [pytest.mark.long]
+        if "keras" in name:
+            marks.append(pytest.mark.each_backend)
+        rows.append(pytest.param(name, marks=marks))
+    return pytest.mark.parametrize("study", rows, indirect=True, scope="module")
+
+
+#: one kind of each framework
+FIRST_KINDS = ["numpy", "scikit-learn, logistic", "torch", "lightning", "keras", "pretrained", "four methods"]
+
+
+@pytest.fixture(scope="module")
 def study(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Study]:
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(tmp_path_factory.mktemp("study"))
@@ -189,6 +199,7 @@ def scores_of_scikit_learn(study: Study) -> dict[str, Any]:
     }
 
 
+@for_each_kind(FIRST_KINDS)
 @pytest.mark.parametrize("checkpoint", [BETWEEN_ROUNDS, WITHIN_ROUND])
 def test_a_killed_and_continued_run_equals_an_undisturbed_one(study: Study, checkpoint: str) -> None:
     resumed = study.train(checkpoint)
@@ -196,12 +207,14 @@ def test_a_killed_and_continued_run_equals_an_undisturbed_one(study: Study, chec
     study.assert_predicts_like_whole(resumed)
 
 
+@for_each_kind(FIRST_KINDS)
 def test_a_finished_and_extended_run_equals_an_undisturbed_one(study: Study) -> None:
     shorter = study.outputs(study.train("extended", rounds=1))
     assert not np.array_equal(shorter, study.outputs(study.whole))
     study.assert_predicts_like_whole(study.train("extended"))
 
 
+@for_each_kind(KINDS)
 def test_each_score_is_that_of_scikit_learn(study: Study) -> None:
     result = study.whole.result
     for name, right in scores_of_scikit_learn(study).items():
@@ -216,10 +229,12 @@ def test_each_score_is_that_of_scikit_learn(study: Study) -> None:
             np.testing.assert_allclose(value, right, rtol=1e-5, atol=tolerance, err_msg=key)
 
 
+@for_each_kind(FIRST_KINDS)
 def test_a_loaded_run_predicts_like_the_returned_one(study: Study) -> None:
     study.assert_predicts_like_whole(study.load(shutil.copytree(study.whole.folder, "moved")))
 
 
+@for_each_kind(FIRST_KINDS)
 def test_a_failed_run_predicts_with_its_last_model(study: Study, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(BaseCoordinator, "_test_chosen", lambda *_: 1 / 0)
     with pytest.raises(rml.HandlerError, match="division"):

@@ -92,6 +92,7 @@ def test_a_keras_model_travels_to_the_last_release_and_back(run_released: Any, m
         np.testing.assert_equal(returned.get_weights(), model.get_weights())
 
 
+@pytest.mark.long
 def test_old_checkpoints_continue_as_they_began(run_released: Any, caplog: pytest.LogCaptureFixture) -> None:
     begun = run_released(BEGIN)
     assert begun.returncode == 0, begun.stderr
@@ -105,6 +106,7 @@ def test_old_checkpoints_continue_as_they_began(run_released: Any, caplog: pytes
         caplog.clear()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("model", "framework"), [("keras_models.build", "Keras"), ("lightning_models.Classifier", "Lightning")]
 )

@@ -109,6 +109,7 @@ KINDS = {
 }
 
 
+@pytest.mark.each_value
 @pytest.mark.parametrize("is_built", [False, True])
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_model_is_built_or_copied_at_most_twice_and_the_data_are_scanned_once(prepare, kind, is_built):

@@ -24,35 +24,48 @@ pytestmark = [pytest.mark.one_try("code"), pytest.mark.slow, pytest.mark.extra]
 
 RUNS_ALL = bool(os.environ.get("ROLEML_ALL_TASKS"))
 NAMES = sorted(file.stem.removesuffix("_checks") for file in Path(__file__).parent.glob("*_checks.py"))
-#: Long files are divided among several tests, so that each stays far below the timeout on a busy machine.
-SHARD_COUNTS = {"contract": 2}
-if RUNS_ALL:
-    SHARD_COUNTS |= {"keras": 3, "lightning": 3}
+#: These files share a process, since each would spend a third of its time on importing the same frameworks.
+TOGETHER = ["contract", "released", "road"]
 
 
-def shards(backend: str, name: str, count: int, mark: str = "") -> list[Any]:
-    """Return the parameters of `count` tests that together run a file's checks, or those with a `mark`."""
+def shards(backend: str, names: list[str], count: int = 1, marks: str = "") -> list[Any]:
+    """Return the parameters of `count` tests that together run the checks with these `marks`.
+
+    Several shards keep each test far below the timeout on a busy machine.
+    """
     return [
-        pytest.param(backend, name, f"{number}/{count}", mark, id=f"{name}-{backend}-{number}")
+        pytest.param(
+            backend,
+            names,
+            f"{number}/{count}",
+            marks,
+            id="-".join([*names, backend, *marks.split(), str(number)]),
+            marks=[pytest.mark.long] if marks == "long" else [],
+        )
         for number in range(1, count + 1)
     ]
 
 
 def all_shards() -> Iterator[Any]:
+    yield from shards("torch", TOGETHER, marks="not long")
+    yield from shards("torch", TOGETHER, marks="long")
     for name in NAMES:
-        yield from shards("jax" if name == "flax" else "torch", name, SHARD_COUNTS.get(name, 1))
+        if name == "flax":
+            yield from shards("jax", [name])
+        elif name not in TOGETHER:
+            yield from shards("torch", [name], 3 if RUNS_ALL else 1)
     if RUNS_ALL:
-        yield from shards("jax", "keras", 12)
-        yield from shards("jax", "contract", 3, "each_backend")
+        yield from shards("jax", ["keras"], 12)
+        yield from shards("jax", ["contract"], 3, "each_backend")
     else:
-        yield from shards("jax", "keras", 1, "each_backend")
+        yield from shards("jax", ["keras"], marks="each_backend")
 
 
-@pytest.mark.parametrize(("backend", "name", "shard", "mark"), list(all_shards()))
-def test_the_checks_pass(backend: str, name: str, shard: str, mark: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("backend", "names", "shard", "marks"), list(all_shards()))
+def test_the_checks_pass(backend: str, names: list[str], shard: str, marks: str, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/tmp"]
-    command += ["-p", "tests.frameworks.shards", f"--shard={shard}", "-m", mark]
-    command.append(f"tests/frameworks/{name}_checks.py")
+    command += ["-p", "tests.frameworks.shards", f"--shard={shard}", "-m", marks]
+    command += [f"tests/frameworks/{name}_checks.py" for name in names]
     environment = {**os.environ, "KERAS_BACKEND": backend, "KERAS_HOME": str(tmp_path)}
     result = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr

@@ -1,5 +1,6 @@
 """A call gives the same result in a simulation and on three sites over RabbitMQ.
 
+The further kinds of task and model run in `make test-long`.
 With ROLEML_ALL_TASKS=1, all tasks of `tutorial_tasks.py` run, and not only a sample.
 """
 
@@ -137,6 +138,7 @@ def tiny_language_model() -> str:
     return "bert"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", [*tutorial_tasks.TASKS, "lora"] if RUNS_ALL else SAMPLE)
 def test_a_task_gives_the_same_weights_on_sites(world: World, mine: Any, name: str) -> None:
     options = {**OPTIONS, "reader": mine.read}
@@ -160,9 +162,10 @@ def test_a_task_gives_the_same_weights_on_sites(world: World, mine: Any, name: s
     assert [row["round"] for row in real.metrics] == [1, 2]
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.filterwarnings("ignore:This DataLoader will create", "ignore:.*use of fork")
 @pytest.mark.parametrize(
-    ("reader", "steps"), [("read_with_workers", {}), ("Endless", {"local_steps": 3}), ("Finite", {})]
+    ("reader", "steps"), [("Endless", {"local_steps": 3}), ("read_with_workers", {}), ("Finite", {})]
 )
 def test_random_items_of_workers_and_streams_are_the_same_on_sites(
     world: World, mine: Any, reader: str, steps: dict[str, int]
@@ -212,6 +215,7 @@ np.testing.assert_allclose(real.predict_proba(x), simulated.predict_proba(x), at
 FRAMEWORKS = [("keras_models", "build"), ("lightning_models", "Classifier")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("module", "factory"), FRAMEWORKS if RUNS_ALL else FRAMEWORKS[:1])
 def test_a_model_of_another_framework_predicts_the_same_after_sites(
     world: World, module: str, factory: str, tmp_path: Path
@@ -287,6 +291,7 @@ def test_statistics_come_from_the_sites(world: World, mine: Any, capsys: pytest.
     assert "north used its default data set as 'patients'" in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_schedules_and_the_round_reach_the_sites(world: World, mine: Any) -> None:
     paths = give_task(world, "autoencoder")
     options = {
@@ -367,6 +372,7 @@ def test_a_training_has_the_same_summary_on_sites(
     assert values[0] == pytest.approx(values[1], rel=1e-5)
 
 
+@pytest.mark.long
 def test_sites_learn_the_same_answers_as_a_simulation(world: World, mine: Any) -> None:
     paths = [world.folder / "answers" / f"{site}.json" for site in sorted(SITES)]
     options = {**OPTIONS, "text": ["instruction", "input"], "target": "output", "lr": 0.01, "test": 0}

@@ -109,11 +109,18 @@ def test_clients_of_two_versions_train_together(run, server, client):
     assert run(server, [(client, "Model"), (server, "Model")], at_least=1.0, **OPTIONS) == RESULT_OF_TWO
 
 
-@pytest.mark.parametrize("version", EARLIER_CLIENTS[1:])
+@pytest.mark.parametrize(
+    "version",
+    [
+        each if each == "bb80bcb1" else pytest.param(each, marks=pytest.mark.long)
+        for each in EARLIER_CLIENTS[1:]
+    ],
+)
 def test_an_earlier_client_trains_and_does_not_end_the_checks_of_answers(run, version):
     assert run(None, [(version, "Model"), (None, "Model"), (None, "Broken")], **OPTIONS) == RESULT_OF_TWO
 
 
+@pytest.mark.long
 def test_a_run_goes_on_without_a_client_of_the_first_release(run):
     """Actors of the first release count as offline, because their queues have another layout."""
     assert run(None, [(EARLIER_CLIENTS[0], "Model"), (None, "Model")], min_clients=1) == (2 * 2, 2 * 20)
@@ -121,7 +128,10 @@ def test_a_run_goes_on_without_a_client_of_the_first_release(run):
 
 @pytest.mark.parametrize(
     ("version", "text"),
-    [(EARLIER_CLIENTS[0], "update RoleML for veteran"), (LAST_RELEASE, ": veteran; this one is")],
+    [
+        pytest.param(EARLIER_CLIENTS[0], "update RoleML for veteran", marks=pytest.mark.long),
+        (LAST_RELEASE, ": veteran; this one is"),
+    ],
 )
 def test_the_doctor_warns_of_a_released_actor(tmp_path, managed_node, package_of, capsys, version, text):
     management = f"http://guest:guest@127.0.0.1:{managed_node.management_port}"

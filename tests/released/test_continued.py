@@ -57,6 +57,7 @@ def outcomes_of(package_of, tmp_path_factory):
     return outcomes
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("version", "name"), [(version, name) for version, names in CONTINUED.items() for name in names]
 )
@@ -69,6 +70,7 @@ def test_a_run_continues_to_the_weights_of_the_version_that_began_it(outcomes_of
         assert now[name]["result"][score] == pytest.approx(earlier[name]["result"][score])
 
 
+@pytest.mark.long
 def test_the_curve_of_a_continued_regression_has_one_unit(outcomes_of):
     folder, _, _ = outcomes_of("5c1518a")
     (continued,) = runs_in(folder / "regression/runs")
@@ -82,22 +84,26 @@ def test_the_curve_of_a_continued_regression_has_one_unit(outcomes_of):
     assert dict(points) == pytest.approx(squared_errors, rel=1e-3)
 
 
+@pytest.mark.long
 def test_frozen_weights_that_stayed_at_the_clients_do_not_stop_a_run_from_continuing(outcomes_of):
     _, earlier, now = outcomes_of("a1609ed9")
     loss = earlier["moving_average"]["result"]["test_loss"]
     assert now["moving_average"]["result"]["test_loss"] == loss
 
 
+@pytest.mark.long
 def test_an_unknown_draw_of_a_loader_is_no_obstacle_if_no_samples_were_held_out(outcomes_of):
     _, _, now = outcomes_of("5c1518a")
     assert now["weighted_sampler_and_own_parts"].keys() == {"result", "weights"}
 
 
+@pytest.mark.long
 def test_a_program_that_reads_months_itself_is_told_what_to_add(outcomes_of):
     _, _, now = outcomes_of("5c1518a")
     assert "add types={'month': 'category'}" in now["months_read_by_the_program"]["error"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", REFUSED)
 def test_a_run_whose_test_part_is_unknown_is_refused_and_can_be_trained_further(
     outcomes_of, name, monkeypatch
@@ -116,6 +122,7 @@ def test_a_run_whose_test_part_is_unknown_is_refused_and_can_be_trained_further(
     assert further.result["round"] == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", CONTINUED)
 def test_a_stored_best_round_stays_the_best_if_all_later_ones_are_worse(package_of, tmp_path, version):
     studies_with_rising_loss = "federated: {model: torch.nn.Linear, data: prices.csv, clients: 2, lr: 1.2"
@@ -159,7 +166,8 @@ assert weight("saved") == (2, weight("whole")[1])
 """
 
 
-@pytest.mark.parametrize("version", ["a1609ed9", "8cd27e4", None])
+@pytest.mark.first_rows(1)
+@pytest.mark.parametrize("version", [None, "a1609ed9", "8cd27e4"])
 def test_a_killed_run_of_a_model_without_state_keeps_its_training(package_of, tmp_path, version):
     shutil.copy(four_methods.__file__, tmp_path)
     (tmp_path / "program.py").write_text(KILLED_PROGRAM)
@@ -169,6 +177,7 @@ def test_a_killed_run_of_a_model_without_state_keeps_its_training(package_of, tm
     assert code == 0, output
 
 
+@pytest.mark.long
 class TestSweeps:
     """5c1518a has begun a sweep with a small learning rate, and this version adds a far better one."""
 
@@ -206,6 +215,7 @@ class TestSweeps:
         assert first["schema"]["shape"] == second["schema"]["shape"] == [1 + 4]  # the age, and four months
 
 
+@pytest.mark.long
 def test_further_runs_of_a_sweep_train_by_the_rule_of_its_complete_ones(package_of, tmp_path):
     section = (
         "model: sklearn.linear_model.LogisticRegression, data: digits, alpha: 0.1, clients: 3, rounds: 2"
@@ -220,6 +230,7 @@ def test_further_runs_of_a_sweep_train_by_the_rule_of_its_complete_ones(package_
     assert first["test_loss"] == pytest.approx(second["test_loss"])
 
 
+@pytest.mark.long
 def test_a_sweep_of_linear_models_continues_without_the_solver(package_of, tmp_path):
     rows = "".join(f"{row % 7},{row * row % 11},{row % 7 + row % 3 / 2}\n" for row in range(90))
     (tmp_path / "rows.csv").write_text(f"a,b,y\n{rows}")
@@ -237,6 +248,7 @@ def test_a_sweep_of_linear_models_continues_without_the_solver(package_of, tmp_p
     assert losses[::2] == pytest.approx(losses[1::2], rel=1e-9)
 
 
+@pytest.mark.long
 def test_a_sweep_and_a_server_optimiser_continue_under_another_version_number(package_of, tmp_path):
     def run(package, options, command, *flags):
         section = f"model: mlp, data: digits, clients: 2, algorithm: fedavgm, {options}"
@@ -253,7 +265,8 @@ def test_a_sweep_and_a_server_optimiser_continue_under_another_version_number(pa
     assert read_run(tmp_path / "parts").run.result["test_loss"] == kept.result["test_loss"]
 
 
-def test_this_version_and_the_last_release_continue_a_run_in_turns(package_of, tmp_path):
+@pytest.mark.long
+def test_this_version_and_the_last_pre_release_continue_a_run_in_turns(package_of, tmp_path):
     def train(package, rounds, name):
         section = f"model: mlp, data: digits, rounds: {rounds}, checkpoint: saved-{name}, resume: true"
         (tmp_path / "study.yaml").write_text(f"federated: {{{section}}}")

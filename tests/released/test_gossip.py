@@ -30,6 +30,7 @@ if __name__ == "__main__":
 """  # noqa: E501
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["rounds", "push"])
 def test_a_checkpoint_continues_with_its_rule(tmp_path, package_of, mode):
@@ -53,6 +54,7 @@ def test_a_checkpoint_continues_with_its_rule(tmp_path, package_of, mode):
         assert continued == pytest.approx(losses("8cd27e4", 3), rel=1e-7)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_subclasses_of_peers_observers_and_aggregators_keep_their_results(tmp_path, package_of):
     shutil.copy(Path(__file__).with_name("architecture_subclasses.py"), tmp_path / "study.py")
@@ -67,6 +69,7 @@ def test_subclasses_of_peers_observers_and_aggregators_keep_their_results(tmp_pa
     assert current[:-1] == pytest.approx(released[:-1], rel=1e-7)
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.broker
 @pytest.mark.parametrize(
     ("observer", "peer"), [(None, LAST_RELEASE), (LAST_RELEASE, LAST_RELEASE), (None, EARLIER_PEER)]

@@ -58,7 +58,7 @@ print(json.dumps({
 """
 
 
-@pytest.mark.parametrize("version", ["a1609ed9", LAST_RELEASE])
+@pytest.mark.parametrize("version", [LAST_RELEASE, pytest.param("a1609ed9", marks=pytest.mark.long)])
 def test_a_release_reads_the_files_of_a_hub_and_a_device(tmp_path: Path, package_of, version: str) -> None:
     def login(name: str) -> dict[str, str]:
         return {"broker": f"amqp://{name}@127.0.0.1:1/study", "password": "secret"}

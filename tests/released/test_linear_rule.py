@@ -8,7 +8,7 @@ import pytest
 
 from tests.programs import run_program
 
-pytestmark = [pytest.mark.one_try("code"), pytest.mark.extra]
+pytestmark = [pytest.mark.one_try("code"), pytest.mark.extra, pytest.mark.long]
 
 PROGRAM = """
 import sys

@@ -42,6 +42,7 @@ print("sums:", sums)
 """
 
 
+@pytest.mark.long
 def test_old_checkpoints_keep_their_rules(package_of, tmp_path):
     from tests.federated.chat_models import instructions, write_language_model
 
@@ -81,6 +82,7 @@ def test_an_old_site_still_trains_and_a_warning_says_that_it_stores_no_personal_
     assert sites_by_kind["rare-values-unprotected"] == ("south",)
 
 
+@pytest.mark.long
 @pytest.mark.broker
 def test_a_warning_says_that_sites_store_no_personal_models_under_an_old_hub(
     broker_node, broker_vhost, package_of, tmp_path, monkeypatch

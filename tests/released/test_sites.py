@@ -47,6 +47,7 @@ def model():
 """
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("released", "version"), [("hub", LAST_RELEASE), ("south", LAST_RELEASE), ("south", EARLIER_SITE)]
 )
@@ -100,6 +101,7 @@ def test_a_released_user_trains_at_a_current_hub(
         assert world.ended(1).state == "finished"
 
 
+@pytest.mark.long
 def test_a_released_site_gets_whole_models_and_forms_a_secure_sum_with_sites_that_get_changes(
     broker_node: Broker, broker_vhost: str, tmp_path: Path, package_of, monkeypatch
 ) -> None:
@@ -122,6 +124,7 @@ def test_a_released_site_gets_whole_models_and_forms_a_secure_sum_with_sites_tha
     assert links["server", "south"] - links["server", "north"] > 3 * model_bytes
 
 
+@pytest.mark.long
 @pytest.mark.extra
 def test_a_stream_continues_as_it_began_at_an_upgraded_site_and_a_caveat_names_the_other(
     broker_node: Broker, broker_vhost: str, tmp_path: Path, package_of, monkeypatch

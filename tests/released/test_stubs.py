@@ -69,7 +69,9 @@ def build(function: str, project: Path, destination: Path) -> Path:
     return destination / subprocess.check_output(command, cwd=project, text=True).strip()
 
 
-@pytest.fixture(scope="module", params=["from the source package", "editable"])
+@pytest.fixture(
+    scope="module", params=["from the source package", pytest.param("editable", marks=pytest.mark.long)]
+)
 def wheel(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("build")
     if request.param == "editable":

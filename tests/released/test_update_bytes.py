@@ -15,6 +15,7 @@ from tests.released import update_bytes
 pytestmark = pytest.mark.one_try("code")
 
 
+@pytest.mark.long
 @pytest.mark.extra
 def test_compressed_and_masked_updates_keep_their_bytes(package_of, tmp_path):
     def checksums(version):
