@@ -46,8 +46,9 @@ def get(url: str, **headers: str) -> tuple[int, str]:
     return response.status, text
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.slow
-@pytest.mark.parametrize("size", [DESKTOP, PHONE], ids=["desktop", "phone"])
+@pytest.mark.parametrize("size", [PHONE, DESKTOP], ids=["phone", "desktop"])
 def test_the_page_follows_the_run_and_shows_logs_on_a_click(
     size: tuple[int, int], actors: Actors, tmp_path: Path
 ) -> None:

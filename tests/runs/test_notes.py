@@ -45,6 +45,7 @@ def section(folder, name):
     return " ".join(unescape(re.sub(r"(?s)<details.*?</details>|<[^>]*>", " ", body)).split())
 
 
+@pytest.mark.each_value
 @pytest.mark.parametrize("model", ["mlp", "trees"])
 @pytest.mark.parametrize("way", ["python", "command"])
 def test_the_report_has_each_note_and_the_baseline_of_the_terminal(model, way, tmp_path, capsys):

@@ -68,6 +68,7 @@ def test_the_result_has_the_numbers_of_the_released_keys():
     assert (result.caveats, result.privacy, result.sites) == ([], None, [])
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.extra
 @pytest.mark.parametrize("options", [{}, {"updates": "secure-sum"}, {"architecture": "gossip"}], ids=str)
 def test_a_client_that_never_answers_is_named_everywhere(options):

@@ -133,18 +133,19 @@ def sharing_clients(group):
     return sum(not each.borrowers["trainer"].owns_model for each in clients)
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize(
     "arguments",
     [
         {"fit": fit_with_dict},
+        {"fit": fit_with_id},
+        {"module": hooked},
         {"fit": fit_with_cache},
         {"fit": fit_with_weak_key},
-        {"fit": fit_with_id},
         {"fit": fit_with_key_of_optimizer},
         {"fit": fit_with_key_of_weight},
         {"fit": fit_with_attribute},
         {"fit": fit_with_key_of_optimizer, "optimizer": registered_optimizer},
-        {"module": hooked},
         {"loss": FadingLoss},
     ],
     ids=lambda arguments: "-".join(each.__name__ for each in arguments.values()),
@@ -157,6 +158,7 @@ def test_a_state_that_is_kept_for_each_model_stays_with_its_client(arguments, gr
     assert grouped["weights"] == separate["weights"]
 
 
+@pytest.mark.each_value
 @pytest.mark.parametrize(
     ("arguments", "algorithm"),
     [
@@ -238,6 +240,7 @@ def files_of(folder: Path, element: str, **section):
     return {file.name: file.read_text() for file in folder.iterdir()}
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("element", "section"),
     [("model", {}), ("dataset", {}), ("model", {"workers": 2}), ("model", {"idle_models_mb": 0})],

@@ -156,12 +156,13 @@ def test_clients_without_a_state_share_one_model(large_bytes, groups, monkeypatc
     assert len(groups) == 1
 
 
+@pytest.mark.first_rows(4)
 @pytest.mark.parametrize(
     "model",
     [
-        *({"kind": kind} for kind in "counter rare buffer cache generator closure".split()),
-        *({"kind": kind} for kind in "drawn lock momentum optimiser".split()),
         {"client": f"$c[1-{CLIENTS}]"},
+        *({"kind": kind} for kind in "rare closure momentum counter buffer cache".split()),
+        *({"kind": kind} for kind in "generator drawn lock optimiser".split()),
     ],
     ids=str,
 )
@@ -208,6 +209,7 @@ class MixingTrainer(EpochTrainer):
         self.model().set_params({name: (each + own[name]) / 2 for name, each in update.items()})
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("role", "model"),
     [
@@ -248,6 +250,7 @@ class Holding(Algorithm):
         return module.state_dict() if self.kind == "tensors" else local.weights(), None
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("kind", ["nothing", "tensors", "array", "parameter", "gradient hook"])
 def test_a_client_keeps_the_model_to_which_its_algorithm_refers(kind, groups):
     config = configuration(algorithm={"type": f"{HERE}.Holding", "options": {"kind": kind}})
@@ -353,6 +356,7 @@ def test_a_round_is_one_task_unless_its_answers_are_large(reply_bytes, tasks, gr
     assert (set(called), called.count("ask")) == (tasks, 3)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("first_is_separate", [False, True])
 def test_checkpoints_resume_in_the_other_way(first_is_separate, groups, tmp_path):
     model, actor = {"kind": "momentum"}, {"checkpoint": str(tmp_path)}

@@ -80,6 +80,7 @@ def outcome(config: dict[str, Any], limit_mb: float, command: str = "start") -> 
     return run(Experiment(HERE / "config.yaml", {**config, "experiment": section}).quieter()).result
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("algorithm", ["fedavg", "scaffold", "ditto", "fedbn"])
 def test_the_weights_are_the_same_as_with_all_models_in_memory(
     config: dict[str, Any], algorithm: str

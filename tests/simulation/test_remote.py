@@ -187,6 +187,7 @@ def test_trainers_of_ones_own_outlast_lost_workers_with_their_checkpoints(
     assert run(saving.changed(settings=longer)).result == run(undisturbed.changed(settings=longer)).result
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("trainer", "death"),
@@ -219,6 +220,7 @@ def test_clients_without_a_model_of_their_own_outlast_their_worker(
     assert worker.end() == -signal.SIGKILL
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("config", [LEARNERS, OWN_LEARNERS], ids=["group", "actors"])
 def test_a_lost_worker_ends_the_run_if_the_state_of_its_clients_is_lost_too(

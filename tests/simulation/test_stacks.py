@@ -92,10 +92,18 @@ def compare(alone: list[None], section: Any = (), **settings: Any) -> Outcome:
     [
         {"data": "empty"},
         {"data": "loader", "model": {"layer": "norm"}},
-        {"data": "stream", "impl": {"planner": {"class": "stacked_clients.Decay"}}},
+        pytest.param(
+            {"data": "stream", "impl": {"planner": {"class": "stacked_clients.Decay"}}},
+            marks=pytest.mark.long,
+        ),
         {"model": {"momentum": 0.9}, "options": {"algorithm": {"type": "fedprox", "options": {"mu": 1.0}}}},
-        {"model": {"optimizer": "AdamW"}, "section": {"idle_models_mb": 0}},
-        {"model": {"layer": "norm"}, "options": {"algorithm": "fedbn", "updates": ["delta"]}},
+        pytest.param(
+            {"model": {"optimizer": "AdamW"}, "section": {"idle_models_mb": 0}}, marks=pytest.mark.long
+        ),
+        pytest.param(
+            {"model": {"layer": "norm"}, "options": {"algorithm": "fedbn", "updates": ["delta"]}},
+            marks=pytest.mark.long,
+        ),
     ],
 )
 def test_the_weights_and_metrics_are_those_of_a_run_without_stacks(alone: list[None], settings: Any) -> None:
@@ -118,6 +126,7 @@ def test_each_worker_stacks_its_clients(alone: list[None]) -> None:
     assert not compare(alone, {"workers": 2}, model={"momentum": 0.9}).warnings
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("data", "error"), [("wrong", "no output for the label 7"), ("failing", "disk is gone")]
 )
@@ -131,8 +140,10 @@ def test_an_error_fails_only_its_client(alone: list[None], data: str, error: str
     ("settings", "reason"),
     [
         ({"model": {"layer": "dropout"}}, "draws random numbers"),
-        ({"model": {"optimizer": "RMSprop"}}, "and not RMSprop"),
-        ({"options": {"algorithm": "scaffold"}}, "the algorithm scaffold"),
+        pytest.param({"model": {"optimizer": "RMSprop"}}, "and not RMSprop", marks=pytest.mark.long),
+        pytest.param(
+            {"options": {"algorithm": "scaffold"}}, "the algorithm scaffold", marks=pytest.mark.long
+        ),
         ({"section": {"separate_actors": True}}, "as separate actors"),
     ],
 )
@@ -186,7 +197,12 @@ def short(model: Any = None, **options: Any) -> federated.Trained:
 
 @pytest.mark.parametrize(
     "options",
-    [{"alpha": 1.0}, {"architecture": "hierarchy"}, {"architecture": "local"}, {"updates": "secure-sum"}],
+    [
+        {"alpha": 1.0},
+        pytest.param({"architecture": "hierarchy"}, marks=pytest.mark.long),
+        pytest.param({"architecture": "local"}, marks=pytest.mark.long),
+        {"updates": "secure-sum"},
+    ],
 )
 def test_the_short_form_calls_it_stack(alone: list[None], options: Any) -> None:
     expected = short(**options).result
@@ -215,6 +231,7 @@ def test_a_stack_without_an_effect_is_refused_before_the_run(options: Any, reaso
         short(stack=8, **options)
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("options", "is_suggested"),
     [

@@ -173,6 +173,7 @@ def test_a_poll_near_the_end_of_a_long_sleep_is_no_deadlock():
     assert run(experiment("polls_during_a_long_sleep")).seconds == pytest.approx(210_000, abs=1)
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize(
     ("does", "section", "text"),
     [
@@ -193,6 +194,7 @@ def test_calls_without_a_cost_do_not_stop_the_clock():
     assert any("give the devices a cost" in text for text in outcome.warnings)
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("does", ["opens_a_socket", "runs_a_program", "starts_a_process", "uses_asyncio"])
 def test_sockets_and_processes_are_refused(does):
     with pytest.raises(RunEndedError, match="a run with the virtual clock cannot"):
@@ -249,6 +251,7 @@ def test_the_end_of_the_process_is_an_error():
         metrics("exits")
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("number", "code", "scripts"), [(signal.SIGINT, 130, 1), (signal.SIGKILL, -signal.SIGKILL, 2)]
 )

@@ -231,7 +231,8 @@ def test_actors_with_their_own_roles_are_distributed_too(write: Write) -> None:
         run(Experiment.load(write(actors)), workers=2)
 
 
-@pytest.mark.parametrize("end", [Program.interrupt, Program.kill])
+@pytest.mark.first_rows(1)
+@pytest.mark.parametrize("end", [Program.kill, Program.interrupt])
 @pytest.mark.cold_starts
 def test_no_worker_outlives_the_program(write: Write, tmp_path: Path, end: Callable[[Program], None]) -> None:
     file, temporary = write(CLIENTS.replace("[pids]", "[wait]")), tmp_path / "temporary"

@@ -37,6 +37,7 @@ def test_secure_sums_give_the_same_trees(clinics: Any) -> None:
     assert clinics(small(**SECURE), THREE).run().to_json() == clinics(small(), THREE).run().to_json()
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("phase", ["describe", "counts", "names", "target"])
 def test_a_client_that_leaves_before_the_first_tree_has_no_effect(clinics: Any, phase: str) -> None:
     assert clinics(small(), THREE).at(2, phase).run().to_json() == clinics(small(), THREE[:2]).run().to_json()

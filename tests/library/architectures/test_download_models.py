@@ -98,6 +98,7 @@ def test_statistics_counters_and_frozen_weights_are_not_compressed():
     assert differing == {"1.weight", "1.bias", "2.weight", "2.bias"}
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("algorithm", ["scaffold", "fedbn"])
 def test_a_fine_rounding_keeps_the_result_of_an_algorithm_with_state(algorithm):
     usual = {"rounds": 3, "algorithm": algorithm, "per_round": 4, "metric": "loss", "quiet": True}
@@ -108,6 +109,7 @@ def test_a_fine_rounding_keeps_the_result_of_an_algorithm_with_state(algorithm):
     torch.testing.assert_close(compressed, whole, rtol=0, atol=1e-3)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("name", "architecture"), [("server", {}), ("hierarchy", {"aggregators": 2, "steps": 2})]
 )

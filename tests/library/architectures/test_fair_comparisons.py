@@ -119,10 +119,10 @@ class Selecting(Star):
     [
         (kind(f"{__name__}.Selecting"), "per_round", True),
         (kind(f"{__name__}.Selecting", count=2), "per_round", False),
-        (kind(OWN, role="ByHand"), "epochs", True),
+        pytest.param(kind(OWN, role="ByHand"), "epochs", True, marks=pytest.mark.long),
         (kind(OWN, without=["epochs"]), "epochs", True),
         (OWN, "epochs", False),
-        (kind(OWN, role="Cyclic"), "enough", True),
+        pytest.param(kind(OWN, role="Cyclic"), "enough", True, marks=pytest.mark.long),
         (kind(OWN, without=["enough"]), "enough", True),
         (OWN, "enough", False),
     ],
@@ -132,6 +132,7 @@ def test_an_architecture_cannot_ignore_an_option_in_silence(architecture, option
     assert sum(f"not applied the run's '{option}'" in text for text in outcome.warnings) == is_ignored
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("original", "options"),

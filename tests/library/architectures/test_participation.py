@@ -151,6 +151,7 @@ def test_a_run_ends_with_its_model_if_the_clients_of_a_secure_sum_are_never_onli
     assert (outcome.run.folder / "model.npz").exists()
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("name", "gone", "options"),
     [
@@ -288,14 +289,14 @@ SMALL = {"deadline_s": 600, "at_least": 3}
 @pytest.mark.parametrize(
     ("name", "options"),
     [
-        ("server", SMALL),
+        pytest.param("server", SMALL, marks=pytest.mark.long),
         ("server", {**SMALL, "updates": "secure-sum"}),
-        ("hierarchy", SMALL),
+        pytest.param("hierarchy", SMALL, marks=pytest.mark.long),
         ("hierarchy", {**SMALL, "updates": "secure-sum"}),
         ("async", {"deadline_s": 600}),
-        ("ring", {"deadline_s": 600}),
-        ("ring", {"wait_for_lost": True}),
-        ("push", {}),
+        pytest.param("ring", {"deadline_s": 600}, marks=pytest.mark.long),
+        pytest.param("ring", {"wait_for_lost": True}, marks=pytest.mark.long),
+        pytest.param("push", {}, marks=pytest.mark.long),
     ],
 )
 def test_a_run_ends_although_the_devices_are_offline_most_of_the_time(name, options, seed):

@@ -133,6 +133,7 @@ def test_turns_beyond_the_rounds_are_named():
     assert f"taken {taken} turns instead of 16" in (run.folder / "logs.jsonl").read_text()
 
 
+@pytest.mark.each_value
 @pytest.mark.parametrize("checkpoint", [None, "saved"])
 @pytest.mark.parametrize("is_away", [False, True])
 def test_a_restarted_peer_warns_if_it_waits_for_the_observer(is_away, checkpoint):
@@ -218,6 +219,7 @@ def test_a_peer_that_is_cut_off_pauses_until_it_is_back():
     assert starts_of(1)[:5] == [0, 10, 20, 100, 110]
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("architecture", [PUSH, "gossip"], ids=["push", "rounds"])
 def test_the_observer_gets_only_the_models_that_it_measures(architecture):
     run = train(architecture, {"client.*": device(10)}, rounds=30, validate_every=10, validation=DATA[0])

@@ -103,6 +103,7 @@ def test_a_model_learns_with_its_defaults(cls: type[Any]) -> None:
     assert model.test([(scaled(x, goal.shape), y)])["accuracy"] > goal.accuracy
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_large_vgg_begins_to_learn_with_its_defaults() -> None:
     """It has 130 million parameters, so a few steps with two images have to do."""

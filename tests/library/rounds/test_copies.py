@@ -150,6 +150,7 @@ def copy_of(algorithm):
     return names[algorithm.__name__]
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ARCHITECTURES)
 def test_a_copy_of_an_architecture_is_announced_like_the_original(name, capsys, tmp_path, monkeypatch):

@@ -76,6 +76,7 @@ def test_bytes_and_seconds_equal_a_calculation_by_hand_although_the_clients_test
     assert f"{size(outcome.total_bytes)} sent" in write(outcome.run.folder).read_text()
 
 
+@pytest.mark.each_value
 @pytest.mark.parametrize("architecture", ["server", TREE, "gossip"], ids=["server", "hierarchy", "gossip"])
 @pytest.mark.parametrize("fault", ["processor", "uplink", "outage"])
 def test_the_summary_names_the_planted_straggler_and_its_cause(architecture, fault):
