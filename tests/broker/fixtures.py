@@ -10,6 +10,7 @@ Without a broker, the tests fail and say how to get one. If they were skipped, n
 
 Tests with the mark ``on_double`` run a second time on the double of RabbitMQ, which needs no installation.
 ``pytest -m "not broker" tests/broker`` runs only those. The mark ``broker`` exempts single tests of a module.
+With ``on_double(long=True)``, the second time is part of `make test-long`.
 """
 
 from __future__ import annotations
@@ -110,14 +111,16 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", "broker: needs RabbitMQ (set automatically for users of the broker fixtures)"
     )
-    config.addinivalue_line("markers", "on_double: also runs on the double of RabbitMQ")
+    config.addinivalue_line("markers", "on_double(long=False): also runs on the double of RabbitMQ")
     config.stash[_KEY] = _Brokers()
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     marked = metafunc.definition.get_closest_marker
     if "broker_node" in metafunc.fixturenames and marked("on_double") and not marked("broker"):
-        metafunc.parametrize("broker_node", ["rabbitmq", DOUBLE], indirect=True, scope="function")
+        marks = [pytest.mark.long] if marked("on_double").kwargs.get("long") else []
+        brokers = ["rabbitmq", pytest.param(DOUBLE, marks=marks)]
+        metafunc.parametrize("broker_node", brokers, indirect=True, scope="function")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

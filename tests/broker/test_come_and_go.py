@@ -24,7 +24,7 @@ from tests.broker.node import Node
 from tests.faults.measures import RESTLESS, RINGS, tables
 from tests.faults.proxy import Proxy
 
-pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.on_double]
+pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.on_double(long=True)]
 
 
 class Reader(Probe):

@@ -18,7 +18,7 @@ from tests.actors import DEADLINE_S, Actors, Emitter, Gate, Probe, in_thread, wa
 from tests.core.actor.starting_contract import Choosy, Listener, emit, listen, start_source, warnings_in
 from tests.faults.proxy import Proxy
 
-pytestmark = [pytest.mark.on_double, pytest.mark.one_try("the order of messages")]
+pytestmark = [pytest.mark.on_double(long=True), pytest.mark.one_try("the order of messages")]
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from tests.actors import DEADLINE_S, Actors, Emitter, in_thread, wait_until
 from tests.core.actor.members_contract import MembersContract, Watcher
 from tests.programs import ROOT
 
-pytestmark = [pytest.mark.one_try("the order of starting"), pytest.mark.on_double]
+pytestmark = [pytest.mark.one_try("the order of starting"), pytest.mark.on_double(long=True)]
 
 #: A process with the actor C, which runs until it is killed.
 CLIENT = """

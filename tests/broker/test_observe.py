@@ -17,7 +17,7 @@ from roleml.shared.usage import CommandError
 from tests.actors import DEADLINE_S, Actors, in_thread
 from tests.programs import Program
 
-pytestmark = pytest.mark.on_double
+pytestmark = pytest.mark.on_double(long=True)
 
 
 class Server(rml.Role):

@@ -35,7 +35,7 @@ from tests.broker.console import ConsoleError, quoted
 from tests.broker.node import Node
 from tests.messaging.transport_contract import Peer
 
-pytestmark = [pytest.mark.cold_starts, pytest.mark.on_double]
+pytestmark = [pytest.mark.cold_starts, pytest.mark.on_double(long=True)]
 
 WORKER = rml.RoleInstanceID("worker", "worker")
 
@@ -496,6 +496,7 @@ def test_an_actor_can_stop_while_its_broker_is_down(breakable_node: Node, breaka
 
 
 @pytest.mark.parametrize("how", ["restart", "kill"])
+@pytest.mark.first_rows(1)
 def test_calls_and_a_running_task_survive_a_restart_of_the_broker(
     breakable_node: Node,
     breakable_url: str,
@@ -621,6 +622,7 @@ def test_a_service_request_of_a_killed_actor_fails_even_if_its_successor_starts_
 @pytest.mark.parametrize(
     "queue_name", ["q.worker.worker.services", "q.worker.worker.tasks", "q.caller.@inbox"]
 )
+@pytest.mark.first_rows(1)
 def test_an_actor_declares_its_deleted_queue_again(
     broker_node: Broker,
     broker_vhost: str,
