@@ -85,6 +85,7 @@ def test_code_and_the_protected_subjects_get_one_try_and_fail_the_run(run_pytest
 
 
 @pytest.mark.parametrize("options", ["", "--second-try --exitfirst", "--second-try --exitfirst -n1"])
+@pytest.mark.first_rows(2)
 def test_there_is_no_second_try_without_the_option_or_after_an_early_end(run_pytest, options):
     code, _, tries = run_pytest([FLAKY, source_of_test("later", failures=0)], *options.split())
     assert code != 0

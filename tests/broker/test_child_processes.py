@@ -106,6 +106,7 @@ def test_a_killed_actor_is_replaced_while_its_worker_lives(probe, broker_url, tm
         ("tolerant", {}, signal.SIGTERM),
     ],
 )
+@pytest.mark.each_value("number")
 def test_a_task_whose_worker_ends_with_the_stop_runs_in_the_next_process(
     probe, broker_url, tmp_path, channel, args, number
 ):
@@ -152,6 +153,7 @@ def test_a_death_without_a_stop_and_an_error_without_a_death_reach_the_caller(pr
         (["--workers", "1"], "gpu.*", REFUSAL),
     ],
 )
+@pytest.mark.first_rows(2)
 def test_a_child_in_a_simulation_gets_an_answer_or_an_error(tmp_path, options, slow, outcome):
     reader = {
         "roles": {"reader": "tests.forking_roles.Reader"},

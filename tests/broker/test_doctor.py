@@ -194,7 +194,7 @@ def test_fault_8_the_size_limit_of_messages_is_below_that_of_chunks(doctor: Doct
     ("definition", "loses"),
     [
         ('{"message-ttl": 60000}', True),
-        ('{"max-length": 10}', True),
+        pytest.param('{"max-length": 10}', True, marks=pytest.mark.long),
         ('{"max-length-bytes": 1000000000, "overflow": "reject-publish"}', False),
     ],
 )

@@ -63,6 +63,7 @@ def test_the_next_test_does_not_find_it_paused(breakable_url: str) -> None:
         ("amqp://127.0.0.1:1", "rabbitmq-plugins enable rabbitmq_management"),
     ],
 )
+@pytest.mark.first_rows(1)
 def test_a_missing_broker_fails_the_tests_and_says_what_to_do(
     tmp_path: Path, broker: str, message: str
 ) -> None:

@@ -103,6 +103,7 @@ def train(near: Store, model: bytes = MODEL) -> Any:
 
 
 @pytest.mark.parametrize("bytes_per_s", [3 * MB, None])
+@pytest.mark.first_rows(1)
 def test_rounds_over_a_line_that_breaks_within_each_model_need_few_more_bytes(
     line: Proxy, stores: tuple[Store, Store], bytes_per_s: int | None, broker_url: str
 ) -> None:
@@ -131,6 +132,7 @@ def as_on_a_hub(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("as_on_a_hub")
 @pytest.mark.parametrize("outage", ["cut", "refuse"])
+@pytest.mark.first_rows(1)
 def test_a_slow_download_continues_after_its_first_outage(
     line: Proxy, stores: tuple[Store, Store], outage: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -175,6 +177,7 @@ def test_a_service_request_arrives_once_over_a_breaking_line(
 
 
 @pytest.mark.parametrize("kind", [Kind.SERVICE, Kind.TASK])
+@pytest.mark.first_rows(1)
 def test_a_huge_body_arrives_if_a_fast_line_begins_to_break(
     line: Proxy, connect: Connect, broker_url: str, far_url: str, kind: Kind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -215,6 +218,7 @@ def test_a_cluster_keeps_a_task_of_one_megabyte_after_the_end_of_its_caller(
 
 
 @pytest.mark.parametrize("tasks", [[MODEL], [b"small"] * 20], ids=["large", "many"])
+@pytest.mark.first_rows(1)
 def test_services_do_not_overtake_earlier_tasks_of_their_caller(
     line: Proxy, connect: Connect, broker_url: str, far_url: str, tasks: list[bytes]
 ) -> None:
@@ -242,6 +246,7 @@ def test_an_interrupted_event_arrives_before_later_ones(line: Proxy, stores: tup
 
 
 @pytest.mark.parametrize("has_spare", [True, False])
+@pytest.mark.first_rows(1)
 def test_stored_tasks_arrive_over_a_breaking_line_after_the_end_of_their_caller(
     line: Proxy,
     connect: Connect,
@@ -274,6 +279,7 @@ def test_a_backlog_of_whole_tasks_may_be_more_than_a_connection_carries(
 
 
 @pytest.mark.parametrize(("caller_ends", "lost_after_bytes"), [(False, MB), (False, 2 * MB), (True, MB)])
+@pytest.mark.first_rows(1)
 def test_the_next_process_gets_a_task_whose_callee_was_lost_on_a_slow_line(
     line: Proxy,
     connect: Connect,
@@ -306,6 +312,7 @@ def test_the_next_process_gets_a_task_whose_callee_was_lost_on_a_slow_line(
 
 
 @pytest.mark.parametrize("line", [False, True], indirect=True, ids=["large buffers", "small buffers"])
+@pytest.mark.first_rows(1)
 def test_small_calls_pass_a_download_and_an_upload(line: Proxy, stores: tuple[Store, Store]) -> None:
     near, far = stores
     line.down.bytes_per_s = line.up.bytes_per_s = 200_000
@@ -348,6 +355,7 @@ def test_unanswered_tasks_do_not_fill_the_window_and_keep_their_order(
 
 
 @pytest.mark.parametrize("after_cut", [False, True])
+@pytest.mark.first_rows(1)
 def test_a_task_from_a_slow_line_survives_the_end_of_its_caller_and_then_of_its_callee(
     line: Proxy, connect: Connect, broker_url: str, far_url: str, after_cut: bool
 ) -> None:

@@ -51,6 +51,7 @@ def test_a_client_declares_publishes_and_gets(node: Node) -> None:
         assert channel.basic_get("greetings", auto_ack=True)[2] == b"hello"
 
 
+@pytest.mark.long
 def test_durable_messages_survive_a_restart_and_a_kill(node: Node) -> None:
     with channel_to(node.url()) as channel:
         channel.queue_declare("kept", durable=True)
@@ -186,6 +187,7 @@ input()
 
 @pytest.mark.parametrize("program", [STARTS_A_NODE, BEGINS_TO_START_ONE])
 @pytest.mark.cold_starts
+@pytest.mark.first_rows(1)
 def test_a_killed_session_leaves_no_process_and_no_folder(program: str) -> None:
     root = Path(__file__).parents[2]
     with subprocess.Popen(

@@ -102,6 +102,7 @@ def rounds_and_weights(output: str) -> list[str]:
 
 
 @pytest.mark.skipif(not TUTORIAL.is_dir(), reason="the tutorial does not lie beside this repository")
+@pytest.mark.long
 def test_the_code_of_the_tutorial_runs_unchanged_over_rabbitmq(broker_url: str, tmp_path: Path) -> None:
     check_tutorial(tmp_path, ROLEML_BROKER=broker_url)
 

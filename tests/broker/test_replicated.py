@@ -37,6 +37,7 @@ def url(broker_url: str) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 class TestReplicatedQueues(TransportContract):
     pass
 

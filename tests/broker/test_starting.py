@@ -61,6 +61,7 @@ def test_a_source_that_is_killed_and_restarted_at_once_loses_no_event(actors, tm
 
 
 @pytest.mark.parametrize("goes_on", [False, True], ids=["the last events", "events in between"])
+@pytest.mark.first_rows(1)
 def test_a_subscriber_that_reconnects_learns_the_number_of_missed_events(
     actors, broker_node, caplog, monkeypatch, goes_on
 ):

@@ -166,6 +166,7 @@ def test_a_frozen_client_is_silent(client: Program, status: Callable[..., Any]) 
 
 
 @pytest.mark.parametrize("resource", ["memory", "disk"])
+@pytest.mark.first_rows(1)
 def test_during_an_alarm_the_connected_actors_and_the_alarm_are_shown(
     client: Program,
     managed_node: Node,
@@ -234,12 +235,13 @@ def test_finished_actors_and_observers_are_not_listed(
     ("command", "numbers"),
     [
         (["top"], [signal.SIGHUP, signal.SIGHUP]),  # one from the shell, one from the system
+        (["tail", "server/probe", "news"], [signal.SIGTERM]),
         (["logs"], [signal.SIGHUP]),
         (["record", "-o", "run"], [signal.SIGHUP, signal.SIGHUP]),
-        (["tail", "server/probe", "news"], [signal.SIGTERM]),
     ],
     ids=lambda value: str(value[0]),
 )
+@pytest.mark.first_rows(2)
 def test_an_observer_whose_terminal_was_closed_leaves_no_queue(
     actors: Actors,
     managed_node: Node,

@@ -79,6 +79,7 @@ def _no_spool(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("has_disk", [True, False])
+@pytest.mark.first_rows(1)
 def test_a_task_survives_two_cuts_and_a_restart_although_the_budget_of_its_caller_is_used_up(
     line: Proxy,
     connect: Connect,
@@ -152,6 +153,7 @@ def test_without_a_disk_stored_tasks_stay_in_the_broker_until_earlier_ones_start
 
 
 @pytest.mark.parametrize("returns", [False, True], ids=["gone", "restarted"])
+@pytest.mark.first_rows(1)
 def test_the_chunks_of_a_caller_that_died_in_its_upload_leave_the_queue(
     line: Proxy,
     connect: Connect,

@@ -180,6 +180,7 @@ def test_a_run_continues_without_errors_after_its_output_was_closed(tmp_path: Pa
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.first_rows(1)
 def test_an_interrupted_run_stops_cleanly_and_keeps_its_results(tmp_path: Path, number: int) -> None:
     with started_demo(tmp_path, "--rounds", "100000") as process:
         assert process.stderr is not None

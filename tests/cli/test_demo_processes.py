@@ -72,6 +72,7 @@ def test_the_same_seed_gives_the_same_weights_over_a_broker(
     assert broker_url not in (folder / "config.yaml").read_text()
 
 
+@pytest.mark.long
 def test_the_written_configuration_can_be_run_as_a_batch(
     embedded: Path, tmp_path: Path, broker_url: str
 ) -> None:

@@ -146,6 +146,7 @@ def test_mistakes_are_reported_and_the_rest_is_drawn(
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: f"{path.parent.name}-{path.stem}")
+@pytest.mark.first_rows(4)
 def test_every_example_can_be_drawn(example: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["graph", str(example), "-f", "mermaid"]) == 0
     assert re.search(" (-->|==>) ", capsys.readouterr().out), "no actors are connected"

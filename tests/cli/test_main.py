@@ -99,6 +99,7 @@ def test_the_error_for_a_ratio_that_selects_no_client_has_the_smallest_valid_one
 
 
 @pytest.mark.parametrize("arguments", [["graph", CONFIG], ["explain", "RML-C008"], ["completion", "bash"]])
+@pytest.mark.first_rows(1)
 def test_a_command_ends_when_its_output_is_closed(arguments: list[str]) -> None:
     reading, writing = os.pipe()
     os.close(reading)

@@ -44,7 +44,8 @@ def test_a_new_application_is_complete_and_passes_its_test(
     assert "2 passed" in said
 
 
-@pytest.mark.parametrize("kind", sorted(LAST_LINES))
+@pytest.mark.parametrize("kind", LAST_LINES)
+@pytest.mark.first_rows(1)
 def test_a_new_application_runs_with_one_command(kind: str, tmp_path: Path) -> None:
     assert main(["new", kind, str(tmp_path / "my-app")]) == 0
     code, said = run_program(tmp_path / "my-app", "roleml", "simulate", "config.yaml")

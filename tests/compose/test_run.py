@@ -122,6 +122,7 @@ def test_a_run_begins_again_after_a_restart_of_the_server_and_continues_without_
     assert (tmp_path / "results/model.npz").is_file()
 
 
+@pytest.mark.long
 def test_all_processes_can_be_terminated_at_the_same_time(node: Node, tmp_path: Path) -> None:
     with running(Stack(tmp_path, node)) as programs:
         for program in programs.values():

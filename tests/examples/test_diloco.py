@@ -81,7 +81,8 @@ def test_diloco_is_algorithm_1_of_the_paper(tmp_path: Path) -> None:
     assert [losses[1], losses[2], losses[3]] == pytest.approx(expected, abs=1e-4)
 
 
-@pytest.mark.parametrize("config", ["config.yaml", "config-gossip.yaml"])
+@pytest.mark.parametrize("config", ["config-gossip.yaml", "config.yaml"])
+@pytest.mark.first_rows(1)
 def test_both_forms_learn(config: str, tmp_path: Path) -> None:
     run(experiment(config, rounds=4, local_steps=15), record=tmp_path)
     losses = {each["step"]: each["loss"] for each in metrics(tmp_path)}

@@ -34,6 +34,8 @@ class Fault:
     tasks_may_repeat: bool = False
     #: part of `make test`
     short: bool = False
+    #: part of `make test-long`
+    long: bool = False
     #: number of runs in `make faults`
     runs: int = 3
     #: the cluster node that the caller connects to; the callees use the first one
@@ -331,16 +333,16 @@ LOSES = {"services_may_fail": True}
 FAULTS = [
     Fault("kill -9 of an actor, which is started again", KILLED, **KILLS, short=True, runs=10),
     Fault(
-        "SIGTERM of an actor, which is started again", at_once(stop_and_start), **LOSES, short=True, runs=10
+        "SIGTERM of an actor, which is started again", at_once(stop_and_start), **LOSES, long=True, runs=10
     ),
     Fault("kill -9 of all callees at once", at_once(kill_both), **KILLS),
     Fault("an actor is killed twice in a row", at_once(restart_twice), **KILLS),
-    Fault("an actor is frozen for 3 s", frozen(3.0), short=True),
+    Fault("an actor is frozen for 3 s", frozen(3.0), long=True),
     Fault("an actor is frozen for a minute", frozen(60.0), **KILLS, runs=1),
-    Fault("the broker is restarted", at_once(restart_broker), **LOSES, short=True),
+    Fault("the broker is restarted", at_once(restart_broker), **LOSES, long=True),
     Fault("kill -9 of the broker", BROKER_KILLED, **LOSES, short=True),
     Fault("the broker is frozen for 3 s", BROKER_FROZEN),
-    Fault("the broker closes all connections", at_once(close_connections), **LOSES, short=True),
+    Fault("the broker closes all connections", at_once(close_connections), **LOSES, long=True),
     Fault("the network is cut for 3 s", cut(3.0), **LOSES, short=True),
     Fault("the network is cut for 20 s", cut(20.0), **LOSES, runs=1),
     Fault("the network loses everything for 5 s", silent(5.0)),
@@ -354,7 +356,7 @@ FAULTS = [
         "the broker closes the connections of the caller",
         at_once(close_connections_of_caller),
         **LOSES,
-        short=True,
+        long=True,
     ),
     Fault("no file descriptors left to connect again, 5 s", at_once(without_descriptors), **LOSES),
     Fault(
@@ -374,7 +376,7 @@ FAULTS = [
         "the clock of an actor jumps by an hour, ahead and behind",
         at_once(turn_clock("forward", "back", "back", "forward")),
     ),
-    Fault("an alarm for memory, 3 s", alarm("memory"), short=True),
+    Fault("an alarm for memory, 3 s", alarm("memory"), long=True),
     Fault("an alarm for disk, 3 s", alarm("disk")),
     Fault("the disk of the broker is full for 5 s", at_once(fill_disk), condition=on_a_small_disk),
     Fault("kill -9 of a node of three", NODE_KILLED, **LOSES, condition=in_a_cluster),

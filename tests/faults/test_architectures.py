@@ -42,7 +42,7 @@ PUSH = {"mode": "push"}
 
 
 def case(name: str, options: Any, *, short: bool = False, updates: Any = None, **points: str) -> Any:
-    """Return a run in which these actors are killed. Only the `short` ones are part of `make test`."""
+    """Return a run in which these actors are killed. Those that are not `short` need `make faults`."""
     study = {"architecture": {"type": name, "options": options}, **({"updates": updates} if updates else {})}
     ends = [f"{actor} {point.split('.')[-1]}" for actor, point in points.items()]
     words = [name, *map(str, options.values()), *filter(None, [updates]), *ends]
@@ -159,6 +159,7 @@ def assert_learnt(weights: Any) -> None:
 
 
 @pytest.mark.parametrize(("study", "points"), IN_ROUNDS)
+@pytest.mark.first_rows(1)
 def test_rounds_with_restarted_processes_end_with_the_weights_of_one_process(
     broker_url: str, tmp_path: Path, study: Any, points: Any
 ) -> None:
@@ -185,6 +186,7 @@ def test_the_same_file_gives_the_same_weights_in_several_processes(
 
 
 @pytest.mark.parametrize(("study", "points"), IN_ANY_ORDER)
+@pytest.mark.first_rows(1)
 def test_a_run_that_cannot_be_repeated_exactly_learns_with_restarted_processes(
     broker_url: str, tmp_path: Path, study: Any, points: Any
 ) -> None:

@@ -1,6 +1,7 @@
 """Constant calls under each fault: no task is lost, no call hangs, and nothing runs twice that must not.
 
-`make test` runs a few faults. `make faults` runs all of them several times, and updates RESULTS.md.
+`make test` and `make test-long` run a few faults. `make faults` runs all of them several times, and updates
+RESULTS.md.
 """
 
 from __future__ import annotations
@@ -20,7 +21,12 @@ from tests.faults.faults import FAULTS, Fault
 from tests.faults.ledger import Outcome
 from tests.faults.world import LONG, World, keep
 
-CHOSEN = [(fault, run) for fault in FAULTS for run in range(fault.runs if LONG else 1) if fault.short or LONG]
+CHOSEN = [
+    pytest.param(fault, run, id=f"{fault.name}-{run + 1}", marks=[] if fault.short else [pytest.mark.long])
+    for fault in FAULTS
+    for run in range(fault.runs if LONG else 1)
+    if fault.short or fault.long or LONG
+]
 
 pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.cold_starts, pytest.mark.broker]
 
@@ -36,7 +42,7 @@ def world(breakable_node: Node, fault: Fault, tmp_path: Path) -> Iterator[World]
             node.delete_vhost(vhost)
 
 
-@pytest.mark.parametrize(("fault", "run"), [pytest.param(f, r, id=f"{f.name}-{r + 1}") for f, r in CHOSEN])
+@pytest.mark.parametrize(("fault", "run"), CHOSEN)
 def test_no_task_is_lost_no_call_hangs_and_nothing_runs_twice_that_must_not(
     world: World, fault: Fault, run: int
 ) -> None:

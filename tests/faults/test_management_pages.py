@@ -1,6 +1,7 @@
 """The actions of RabbitMQ's management UI on a running application: see docs/reference/management-ui.md.
 
-CI has one action of each kind. `make faults` has all, on a single node and on a cluster.
+`make test` and `make test-long` together have one action of each kind. `make faults` has all, on a single
+node and on a cluster.
 """
 
 from __future__ import annotations
@@ -42,9 +43,9 @@ NEED_REMEDY = [
     "rml.presence edge.* q.centre.@process",
 ]
 ACTIONS = {
+    "delete_queue": QUEUES,
     "purge": QUEUES,
     "take_message": QUEUES,
-    "delete_queue": QUEUES,
     "delete_exchange": ["rml.call", "rml.presence", NEWS, f"{NEWS}.where", "x.edge.@waiting", "x.edge.@name"],
     "unbind": [
         "rml.call to.centre.@inbox",
@@ -63,8 +64,8 @@ def in_ci(number, cases):
     return cases if LONG else cases[:number]
 
 
-CASES = [(action, target) for action, targets in ACTIONS.items() for target in in_ci(1, targets)]
-CASES += [] if LONG else [("unbind", NEED_REMEDY[0]), ("unbind", "rml.call to.edge.worker.task")]
+CASES = [] if LONG else [("unbind", NEED_REMEDY[0]), ("unbind", "rml.call to.edge.worker.task")]
+CASES += [(action, target) for action, targets in ACTIONS.items() for target in in_ci(1, targets)]
 
 
 @pytest.fixture(autouse=True)
@@ -104,6 +105,7 @@ def follow_the_doctor(operator):
 
 
 @pytest.mark.parametrize(("action", "target"), CASES)
+@pytest.mark.first_rows(3)
 def test_pending_calls_end_after_an_action_and_later_ones_work(operator, app, action, target):
     task, service = app.call_task(2, waits=True), in_thread(app.call, 3, waits=True)
     for _ in range(2):
@@ -130,6 +132,7 @@ def test_pending_calls_end_after_an_action_and_later_ones_work(operator, app, ac
 @pytest.mark.parametrize(
     "action", in_ci(3, ["purge", "take_message", "expires", "delete_queue", "message-ttl", "max-length"])
 )
+@pytest.mark.first_rows(1)
 def test_a_stored_task_that_is_gone_fails_when_its_actor_is_back(operator, app, action, nbytes):
     app.edge.stop()
     if action == "message-ttl":  # it applies only to later messages

@@ -210,6 +210,7 @@ def assert_equal(got: dict[str, Any], wanted: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("ends", ALONE if LONG else TOGETHER)
+@pytest.mark.first_rows(1)
 def test_a_run_with_restarted_processes_ends_with_the_weights_of_an_undisturbed_run(
     run: Run, undisturbed: Any, ends: Ends
 ) -> None:

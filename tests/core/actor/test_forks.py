@@ -157,6 +157,7 @@ def test_a_child_does_not_wait_for_a_paused_role(actors):
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("handler", [signal.SIG_DFL, signal.SIG_IGN, signal.default_int_handler])
+@pytest.mark.each_value
 def test_a_child_gets_the_handler_that_the_program_had(number, handler):
     before = signal.signal(number, handler)
     try:
