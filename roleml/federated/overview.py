@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.actor import rng_state
+from roleml.core.advisories import advisory
 from roleml.experiments.device_profiles import has_visible_outages
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
@@ -444,6 +445,7 @@ class Overview:
         if baseline is not None:
             yield from caveats_against_baseline(scores.headline, baseline.scores, data.size(split))
 
+    @advisory("the rare classes")
     def _rare_class_lines(self, data: Data, split: str, folder: Path, per_class: Any) -> Iterator[Line]:
         """Yield a summary line with recall, precision and F1 for each of up to three rare classes.
 
@@ -543,6 +545,16 @@ class Overview:
             yield "continue", _command_with_options(command, to_continue)
             if clients and not self._resumable and is_personal:
                 yield "note", "with 'start_from', personal models would begin anew; a 'checkpoint' keeps them"
+        yield from self._speed_lines(outcome, command)
+        if Path(folder).parent == RUNS:
+            others = str(RUNS)
+        else:
+            others = f"{quote_word(folder)} OTHER_RUN"
+        yield "compare", f"roleml compare {others}"
+
+    @advisory("ways to speed up the run")
+    def _speed_lines(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
+        """Yield the summary lines with options that would make the run faster."""
         if (outcome.real_seconds or outcome.seconds) >= SLOW_S:
             stack = self._suggested_stack
             if stack:
@@ -555,16 +567,13 @@ class Overview:
         if loader_workers:
             suggestion = _command_with_options(command, {"loader_workers": loader_workers})
             yield "faster", f"{suggestion}; the run has mostly waited for its data"
-        elif options.fit and would_workers_speed_up_fit(self.experiment, outcome.seconds, processor_s):
+        elif self.plan.options.fit and would_workers_speed_up_fit(
+            self.experiment, outcome.seconds, processor_s
+        ):
             with_workers = _command_with_options(command, {"workers": useful_workers(self.experiment)})
             yield "faster", f"{with_workers}; a process calls 'fit' for one client at a time"
         elif would_workers_pay(self.experiment, outcome.seconds, processor_s):
             yield "faster", f"{_command_with_options(command, {'workers': 'auto'})}; most cores were idle"
-        if Path(folder).parent == RUNS:
-            others = str(RUNS)
-        else:
-            others = f"{quote_word(folder)} OTHER_RUN"
-        yield "compare", f"roleml compare {others}"
 
     def _suggested_loader_workers(self, outcome: Outcome) -> int | None:
         """Return a value for `loader_workers` if the run has read items itself for most of its time."""

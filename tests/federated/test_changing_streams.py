@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import queue
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -298,6 +299,108 @@ def test_a_resumed_run_keeps_its_reading_if_the_speed_changes(steps_s, clock):
     assert ("in_steps" in json.loads(Path("saved/decisions.json").read_text())["data"]) == bool(steps_s[0])
     clock.step_s = steps_s[1]
     assert weights([Sensor(clock, 300)], checkpoint="saved", resume=True) == whole
+
+
+class Download(torch.utils.data.IterableDataset):
+    """A slow stream whose `rows` can be read only once."""
+
+    def __init__(self, clock, rows):
+        self.clock = clock
+        self.rows = iter(rows)
+
+    def __iter__(self):
+        for row in self.take():
+            self.clock.now_s += self.clock.step_s
+            yield numbered(row)
+
+    def take(self):
+        return self.rows
+
+
+class ChunkedDownload(Download):
+    def take(self):
+        while chunk := list(itertools.islice(self.rows, 7)):
+            yield from chunk
+
+
+class QueuedDownload(Download):
+    def __init__(self, clock, rows):
+        self.clock = clock
+        self.queue = queue.SimpleQueue()
+        for row in rows:
+            self.queue.put(row)
+
+    def take(self):
+        while not self.queue.empty():
+            yield self.queue.get()
+
+
+class GuardedDownload(Log):
+    """A slow stream that refuses a second reading."""
+
+    def __init__(self, clock, rows):
+        self.clock = clock
+        self.rows = rows
+
+    def __iter__(self):
+        rows = vars(self).pop("rows")
+        return iter(Download(self.clock, rows))
+
+
+class PositionedDownload(Download):
+    def __init__(self, clock, rows):
+        self.clock = clock
+        self.rows = list(rows)
+
+    def take(self):
+        while self.rows:
+            yield self.rows.pop(0)
+
+
+def epochs_of(streams, batch_count=None, **options):
+    """Train with `fit`, and return the rows of each epoch, and the run."""
+    epochs = []
+
+    def fit(model, batches):
+        epochs.append(numbers_in(itertools.islice(batches, batch_count)))
+
+    return epochs, train(streams, fit=fit, **{"test": 0, "validation": 0, **options})
+
+
+@pytest.mark.parametrize("kind", [Download, ChunkedDownload, QueuedDownload, GuardedDownload])
+def test_a_slow_stream_with_one_reading_and_its_neighbours_lose_no_item(kind, clock):
+    rows = [range(50), range(1000, 1600), range(2000, 2600)]  # the first one ends before it counts as slow
+    epochs, _ = epochs_of([kind(clock, each) for each in rows])
+    assert sorted(map(sorted, epochs)) == sorted(map(list, rows * 2))
+
+
+def test_a_stream_that_hides_its_position_gives_all_items_after_its_end(clock):
+    epochs, _ = epochs_of([PositionedDownload(clock, range(600))], rounds=3)
+    assert epochs[1:] == [list(range(600))] * 2
+
+
+def test_an_endless_stream_with_one_reading_continues_without_a_gap_or_held_out_rows(clock):
+    epochs, run = epochs_of([Download(clock, itertools.count())], 2, rounds=6, test=0.2)
+    held_out = numbers_in([run.data.arrays("test")])
+    assert len(held_out) > 40
+    assert list(itertools.chain(*epochs)) == [row for row in range(600) if row not in held_out][: 6 * 64]
+
+
+def test_a_full_recording_is_erased_without_a_gap(clock, monkeypatch):
+    monkeypatch.setattr("roleml.library.data.in_python.recorded_streams.MOST_SIZED_ITEMS", 300)
+    epochs, _ = epochs_of([Download(clock, itertools.count())], 10, rounds=3)
+    assert list(itertools.chain(*epochs)) == list(range(960))
+
+
+class Reshuffled(Sensor):
+    def __iter__(self):
+        self.epoch = getattr(self, "epoch", 0) + 1
+        yield from Download(self.clock, np.random.default_rng(self.epoch).permutation(300).tolist())
+
+
+def test_a_slow_stream_that_reshuffles_gives_each_epoch_its_own_reading(clock):
+    epochs, _ = epochs_of([Reshuffled(clock)], rounds=3)
+    assert epochs == [np.random.default_rng(epoch).permutation(300).tolist() for epoch in (3, 4, 5)]
 
 
 def handwritten(clock):

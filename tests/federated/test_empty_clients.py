@@ -105,6 +105,36 @@ def test_a_file_with_only_a_header_is_named(capsys):
     assert "no usable samples for 'lakeside'" in " ".join(str(federated.evaluate(run, "clinics")).split())
 
 
+def write_clinics(*empty):
+    for name, table in zip(("east", "north", "south", "west"), tables(*empty), strict=True):
+        Path("clinics", name).mkdir(parents=True)
+        table.to_csv(f"clinics/{name}/rows.csv", index=False)
+    Path("clinics/archive").mkdir()
+
+
+@pytest.mark.parametrize(
+    ("empty", "owners"), [((), {1: "east", 2: "north", 4: "west"}), ((1,), {1: "east", 3: "south"})]
+)
+def test_a_folder_without_files_takes_no_number_but_an_empty_file_does(empty, owners):
+    write_clinics(*empty)
+    run = train("clinics", target="label")
+    assert Caveat(CaveatKind.CLIENTS_WITHOUT_SAMPLES, ("archive", *["north"] * len(empty))) in run.caveats
+    for number, name in owners.items():
+        assert torch.equal(run.for_client(f"client{number}").model.weight, run.for_client(name).model.weight)
+
+
+@pytest.mark.parametrize("load", [str, read])
+def test_a_run_that_has_numbered_an_empty_folder_resumes_with_its_numbers(load, monkeypatch):
+    write_clinics()
+    options = {"checkpoint": "saved", "resume": True}
+    with monkeypatch.context() as patch:
+        patch.setattr("roleml.library.data.common.empty_clients.EmptyFolder", str)  # as in 1.1.0
+        train(load("clinics"), **options)
+    Path("clinics/archive").touch()  # this process must read the folder again
+    run = train(load("clinics"), rounds=2, **options)
+    assert torch.equal(run.for_client("client2").model.weight, run.for_client("east").model.weight)
+
+
 def test_a_client_whose_rows_have_no_labels_is_named():
     table = pd.concat(each.assign(site=site) for site, each in zip("wxyz", tables(), strict=True))
     table["label"] = table["label"].where(table["site"] != "x")

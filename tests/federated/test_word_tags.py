@@ -6,12 +6,14 @@ import re
 from itertools import product
 from pathlib import Path
 
+import numpy as np
 import pandas as pd
 import pytest
 import tokenizers
 import torch
 import transformers
 
+from roleml import federated
 from roleml.library.data import read
 
 pytestmark = pytest.mark.extra
@@ -40,12 +42,11 @@ def frame(words=WORDS, tags=NAMES):
     [
         frame(),
         frame(tags=NUMBERS),
-        frame(WORDS[::3], NUMBERS[::3]),
         frame(WORDS[:2] * 15, NAMES[:2] * 15),
         frame(list(map(" ".join, WORDS))),
         frame([["a|b", *WORDS[0][1:]], *WORDS[1:]]),
     ],
-    ids=["names", "numbers", "one length", "repeated", "sentences", "a word with a bar"],
+    ids=["names", "numbers", "repeated", "sentences", "a word with a bar"],
 )
 def test_a_tag_for_each_word_is_rejected(table, options):
     with pytest.raises(ValueError, match=r"'ner_tags' has a tag for each word of 'tokens'.*'Tag each word'"):
@@ -57,6 +58,31 @@ def test_a_tag_for_each_word_is_rejected(table, options):
 def test_a_list_of_such_rows_is_not_read_as_a_client_for_each_sentence(tags, options):
     with pytest.raises(ValueError, match=r"'ner_tags' has a tag for each word of 'tokens'.*'Tag each word'"):
         read(frame(tags=tags).to_dict("records"), **options)
+
+
+def test_a_regression_on_two_numbers_trains_although_most_inputs_have_two_words(caplog):
+    doses = np.random.default_rng(0).normal(size=100)
+    wards = ["ICU" if at % 20 == 0 else f"Ward {'ABC'[at % 3]}" for at in range(100)]
+    table = pd.DataFrame(
+        {"ward": wards, "dose": doses, "pressure": [[120 + 9 * x, 80 + 5 * x] for x in doses]}
+    )
+    run = federated.train("mlp", table, target="pressure", task="regression", clients=2, rounds=5, quiet=True)
+    assert run.result["test_r2"] > 0.5
+    assert "each word" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("data", "options"),
+    [
+        (frame(WORDS[::3], NUMBERS[::3]), COLUMNS),
+        (frame(["ICU", *["Ward A", "Ward B"] * 10], [[120, 80 + at] for at in range(21)]), {}),
+        (frame(["Ward A 1", *["Ward A", "Ward B"] * 10], [["a", "b", "c"], *[["a", "b"]] * 20]), {}),
+        ([{"name": ["Ada", "Linus"] * 5, "land": ["uk", "fi"] * 5}] * 12, {"text": "name", "target": "land"}),
+    ],
+    ids=["one length", "whole numbers", "one longer row", "clients with names"],
+)
+def test_tags_that_may_match_by_chance_give_a_warning(data, options):
+    assert any("may have a tag for each word" in each for each in read(data, **options).warnings)
 
 
 @pytest.mark.parametrize(("clients", "rows", "text"), [(3, 20, "word"), (12, 60, "word"), (12, 20, "a text")])

@@ -201,6 +201,12 @@ def dense(outputs: int, activation: str | None = None, **settings: Any) -> Any:
     return model
 
 
+def test_a_model_with_dropout_is_told_that_scaffold_needs_a_torch_module() -> None:
+    model = keras.Sequential([keras.Input((4,)), keras.layers.Dropout(0.2), keras.layers.Dense(3)])
+    with pytest.raises(ValueError, match="needs a torch module because of the algorithm scaffold"):
+        train_in_order(model, algorithm="scaffold")
+
+
 @pytest.mark.parametrize("algorithm", ["fedprox", "scaffold"])
 @pytest.mark.each_backend
 def test_an_algorithm_with_hooks_needs_torch_and_warns(algorithm: str, caplog: Any) -> None:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import copy
+import json
 import os
 from collections.abc import Mapping
 from dataclasses import fields
@@ -180,6 +181,10 @@ def _read_in_one_way(
     if isinstance(source, Data) and stored_decisions == decisions_as_text({RESTARTS_EACH_PASS: True}):
         arguments = {**vars(source.options), **arguments}
         source = source._given
+    if isinstance(source, Data) and stored_decisions is not None and not floors().active:
+        renumbered = _with_stored_numbers(source, decisions_from_text(stored_decisions))
+        if renumbered is not None:
+            source, stored_decisions = renumbered, None
     decisions = _decode_stored_decisions(stored_decisions, source)
     if "schema" in decisions:
         arguments["schema"] = decisions["schema"]
@@ -215,6 +220,7 @@ def _read_in_one_way(
             in_steps=in_steps,
             stops_at_streams=stops_at_streams,
             stops_if_slow=stream_rule == IF_SLOW,
+            has_slow_stream=stream_rule == FOUND_SLOW,
             stopped=stopped,
             **old_ways,
         )
@@ -233,6 +239,18 @@ def _read_in_one_way(
         data.has_slow_stream = True
         data.warnings = [*data.warnings, SLOW_STREAM]
     return data
+
+
+def _with_stored_numbers(data: Data, decisions: Mapping[str, Any]) -> Data | None:
+    """Return a copy with the client numbers of a resumed run, or None if its `decisions` differ otherwise."""
+    stored = decisions.get("parts")
+    if stored is None:
+        return None
+    renumbered = copy.copy(data)
+    renumbered.parts = copy.copy(data.parts)
+    renumbered.parts.empty = stored.get("empty", ())
+    renumbered.parts.numbers = stored.get("numbers", ())
+    return renumbered if json.dumps(renumbered.decisions) == json.dumps(decisions) else None
 
 
 def _decode_stored_decisions(text: str | None, source: Any) -> Mapping[str, Any]:

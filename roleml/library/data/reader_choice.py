@@ -83,6 +83,7 @@ def open_source(
     in_steps: bool = False,
     stops_at_streams: bool = False,
     stops_if_slow: bool = False,
+    has_slow_stream: bool = False,
     stream_lengths: Sequence[int] = (),
     stopped: UnreadStreamsError | None = None,
     findings: Callable[[], dict[Any, Any]] = dict,
@@ -94,7 +95,8 @@ def open_source(
     For `loads_as_released` and `restarts_each_pass`, see `compat.py`, and for `findings`, see `ScanRules`.
     A training `in_steps` does not look for the end of a stream. For `stops_at_streams`, `stops_if_slow` and
     `stream_lengths`, see `with_stored_streams`.
-    A reading that has `stopped` does not call the user's functions again.
+    A reading that has `stopped` does not call the user's functions again. If it `has_slow_stream`, the
+    streams keep the items that it has taken.
 
     Raises:
         FileNotFoundError: a path does not exist.
@@ -127,6 +129,7 @@ def open_source(
     for_training = next((each.content for each in pieces if each.part in (None, "train")), None)
     if not loads_as_released:
         may_store_whole = not (in_steps or restarts_each_pass)
+        beginnings = {} if stopped is None else stopped.beginnings
         pieces = with_stored_streams(
             pieces,
             options,
@@ -136,6 +139,7 @@ def open_source(
             stops_at_streams=stops_at_streams,
             stops_if_slow=stops_if_slow,
             lengths=stream_lengths,
+            beginnings=beginnings if has_slow_stream else None,
         )
     warnings += warnings_for_single_pass(pieces, options)
     if any(hasattr(each.content, "column_names") and is_stream(each.content) for each in pieces):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from roleml.core.advisories import advisory
 from roleml.library.data.common.strings import some
 from roleml.library.data.data import Data
 from roleml.library.frameworks.base import Framework
@@ -12,6 +13,7 @@ from roleml.library.frameworks.target_scaling import custom_training_option
 from roleml.library.frameworks.trial import Arguments, Trial
 
 
+@advisory("the scale of the target")
 def target_scaling_notes(
     trial: Trial, framework: Framework, arguments: Arguments, model: Any
 ) -> Iterator[str]:
@@ -59,21 +61,23 @@ def guess_notes(trial: Trial, framework: Framework, arguments: Arguments, model:
         else:
             yield "the model predicts shares, like the labels; else write 'task: classification'"
         return
-    if _has_one_hot_labels(trial.data):
+    yield from _one_hot_notes(trial.data)
+    yield from framework.notes(trial, arguments, model)
+
+
+@advisory("the labels")
+def _one_hot_notes(data: Data | None) -> Iterator[str]:
+    """Yield a note if RoleML guessed the task `multilabel` for samples that have one label each."""
+    if data is None or data.options.task or data.schema.task != "multilabel":
+        return
+    if data.targets.are_distributions(data.indices("train")):
         yield (
             "each sample has one label, and the model may predict several or none; to predict one "
             "class, write 'loss: cross-entropy' for a torch module, or 'task: classification'"
         )
-    yield from framework.notes(trial, arguments, model)
 
 
-def _has_one_hot_labels(data: Data | None) -> bool:
-    """Return True if RoleML guessed the task `multilabel` for samples that have one label each."""
-    if data is None or data.options.task or data.schema.task != "multilabel":
-        return False
-    return data.targets.are_distributions(data.indices("train"))
-
-
+@advisory("the numbers of the classes")
 def label_warnings(trial: Trial, model: Any) -> Iterator[str]:
     """Yield a warning if integer labels are renumbered although the model has an output for each value.
 

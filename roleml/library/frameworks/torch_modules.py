@@ -11,12 +11,13 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.core.advisories import advisory
 from roleml.library.data.data import Data
 from roleml.library.frameworks.arguments import STEP_ARGUMENTS, Argument, for_predicting
 from roleml.library.frameworks.base import Framework
 from roleml.library.frameworks.input_scaling import double_scaling_warnings
 from roleml.library.frameworks.keras.pixels import keras_pixel_warnings
-from roleml.library.frameworks.obstacles import plain_training_warnings
+from roleml.library.frameworks.obstacles import explaining_keras_copy, plain_training_warnings
 from roleml.library.frameworks.remarks import label_warnings
 from roleml.library.frameworks.specimens import Instance
 from roleml.library.frameworks.stored_code import is_plain_name
@@ -210,6 +211,7 @@ class Torch(Framework):
             yield from keras_pixel_warnings(trial, sample, module)
         yield from double_scaling_warnings(trial, _constants_of(module))
 
+    @advisory("the modes of frozen layers")
     def _mode_warnings(self, trial: Trial, model: Any) -> Iterator[str]:
         """Yield a warning if the training takes frozen layers out of the user's evaluation mode."""
         from roleml.library.models.torch.frozen_modes import calls_eval  # needs torch
@@ -233,6 +235,7 @@ class Torch(Framework):
             "method 'def train(self, mode=True): return super().train(False)'"
         )
 
+    @advisory("the model's outputs")
     def notes(self, trial: Trial, arguments: Arguments, model: Any) -> Iterator[str]:
         findings = self.findings(arguments)
         if not findings or trial.options.evaluate or "failure" in findings:
@@ -323,9 +326,10 @@ def _scratch_module(trial: Trial) -> Instance:
     if specimen.is_factory and not _reuses_layers(trial):
         scratch = specimen.first if scratch is None else specimen.build()
     else:
-        scratch = Instance(build_or_copy_module(specimen.example, {}, copies=True))
-        if not trial.options.script:
-            rehearsal.require_equal_copy(specimen.example, scratch.model)
+        with explaining_keras_copy(trial):
+            scratch = Instance(build_or_copy_module(specimen.example, {}, copies=True))
+            if not trial.options.script:
+                rehearsal.require_equal_copy(specimen.example, scratch.model)
     specimen.scratch = scratch
     specimen.scratch_state = rehearsal.lasting_state(scratch.model)
     return scratch
@@ -388,6 +392,7 @@ def _verify_one_class_finding(data: Data, findings: Arguments) -> Arguments:
     return findings
 
 
+@advisory("the parameters of the loss")
 def _loss_warnings(trial: Trial, findings: Mapping[str, Any], model: Any, data: Data | None) -> Iterator[str]:
     """Yield warnings if the user's loss uses trainable weights that the clients will not train.
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from roleml.core.advisories import advisory
 from roleml.experiments.short_form.earlier.schema_matching import SchemaMatcher
 from roleml.experiments.short_form.earlier.stored_model import StoredModel
 from roleml.library.data.common.options import DataOptions, listed
@@ -133,6 +134,7 @@ class EarlierModel:
             return options
         return self._options_for_other_schema(options, data_schema, read, has_loss=has_loss)
 
+    @advisory("the units of the columns")
     def unit_warnings(self, data: Data) -> list[str]:
         """Return a warning for each column whose unit, such as "kg", differs from that in the earlier run."""
         model_units = {key_of(name): style.get("unit") for name, style in self._styles.items()}

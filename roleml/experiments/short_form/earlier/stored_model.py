@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from roleml.core.advisories import advisory
 from roleml.experiments.short_form.compiling.description import Description
 from roleml.library.data.common.options import OF_FILES
 from roleml.library.models.files import model_file
@@ -109,6 +110,7 @@ class StoredModel:
         }
 
 
+@advisory("the reader of the stored model")
 def omitted_reader_warnings(options: Mapping[str, Any], folder: Path) -> list[str]:
     """Return a warning if the run of `start_from` had a `reader`, and these options read files without one.
 

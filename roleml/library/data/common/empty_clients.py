@@ -11,6 +11,12 @@ from roleml.library.data.common.reader_tools import Array, Piece
 from roleml.library.data.common.strings import name_of
 
 
+class EmptyFolder(str):
+    """The name of a folder without files. It may never have been a client, so it takes no number."""
+
+    __slots__ = ()
+
+
 def find_empty_clients(data: object, pieces: Sequence[Piece], owners: Array) -> list[str]:
     """Return the clients whose entry, file or folder in the user's `data` has given no samples.
 
@@ -37,7 +43,7 @@ def _empty_folders(root: Path, clients: set[str]) -> Iterator[str]:
         if part == "train" and not are_clients:
             yield from _empty_folders(folder, clients)
         elif are_clients and part is None and name not in clients and not _has_files(folder):
-            yield name
+            yield EmptyFolder(name)
 
 
 def _has_files(folder: Path) -> bool:

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.common.decisions import indices_as_text, indices_from_text
+from roleml.library.data.common.empty_clients import EmptyFolder
 from roleml.library.data.common.folder_layout import in_natural_order
 from roleml.library.data.common.options import PARTS, DataOptions, check_part
 from roleml.library.data.common.reader_tools import Array
@@ -39,7 +40,7 @@ class Parts:
 
     #: the names of the clients that the user has passed, and that have no usable samples
     empty: Sequence[str] = ()
-    #: with `empty` clients, the place of each of the `clients` among all that were passed, from 1
+    #: with `empty` files or list entries, the place of each of the `clients` among these and them, from 1
     numbers: Sequence[int] = ()
 
     def __init__(
@@ -121,7 +122,8 @@ class Parts:
         if self.natural and len(self.clients) != len(names):
             owner = self._merge_clients(owner, len(names), held_out_warning)
         if empty:
-            self._record_empty_clients(passed, empty, are_kept=self.clients is names)
+            folders = {name for name in expected if isinstance(name, EmptyFolder)}
+            self._record_empty_clients(passed, empty, folders, are_kept=self.clients is names)
         self._shares: dict[str, list[Array]] = {}
         for part, indices in self._indices.items():
             if not self.natural:
@@ -220,12 +222,19 @@ class Parts:
         parts._shares = {part: [numbers[share] for share in shares] for part, shares in self._shares.items()}
         return parts
 
-    def _record_empty_clients(self, passed: list[str], empty: set[str], *, are_kept: bool) -> None:
-        """Set `empty`. If the other `passed` clients `are_kept` as the run's clients, also set `numbers`."""
-        number_of = {name: number for number, name in enumerate(passed, 1)}
+    def _record_empty_clients(
+        self, passed: list[str], empty: set[str], folders: Collection[str], *, are_kept: bool
+    ) -> None:
+        """Set `empty`. If the other `passed` clients `are_kept` as the run's clients, also set `numbers`.
+
+        `folders` are the empty ones that take no number.
+        """
+        numbered = [name for name in passed if name not in folders]
+        number_of = {name: number for number, name in enumerate(numbered, 1)}
         are_unnamed = all(name == str(number - 1) for name, number in number_of.items())
-        self.empty = [f"client{number_of[name]}" if are_unnamed else name for name in passed if name in empty]
-        if are_kept:
+        shown = {name: f"client{number}" for name, number in number_of.items()} if are_unnamed else {}
+        self.empty = [shown.get(name, str(name)) for name in passed if name in empty]
+        if are_kept and not empty.isdisjoint(numbered):
             self.numbers = [number_of[name] for name in self.clients]
 
     def _hold_out(self, parts: Array, owner: Array, client_count: int) -> None:

@@ -33,7 +33,7 @@ from roleml.library.data.tables.text_columns import (
     has_messages,
     unused_text_notes,
 )
-from roleml.library.data.tables.word_lists import list_warnings, refuse_sentences_as_clients, refuse_word_tags
+from roleml.library.data.tables.word_lists import check_sentences_as_clients, check_word_tags, list_warnings
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
@@ -204,8 +204,8 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         source.inputs += target
     source.notes[:0] = rename_hints(table, [*target, *source.inputs])
     if not schema and options.task not in ("multilabel", "text"):
-        refuse_word_tags(table, source.inputs, target)
-        refuse_sentences_as_clients(table, pieces, text, target)
+        source.warnings += check_word_tags(table, source.inputs, target)
+        source.warnings += check_sentences_as_clients(table, pieces, text, target)
     texts = [name for name in source.inputs if table.columns[name].kind == "text"]
     if not texts:
         return source

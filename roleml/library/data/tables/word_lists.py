@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 import numpy as np
 
 from roleml.core.advisories import advisory
 from roleml.library.data.common.reader_tools import Piece, blocks
+from roleml.library.data.common.strings import key_of
 from roleml.library.data.tables.table import Table
 from roleml.library.models.conversations import looks_like_messages
 
@@ -22,11 +24,17 @@ _LEAST_SHARE = 0.9
 #: Dicts of lists count as sentences, not clients, from this number of dicts and up to this median length.
 _LEAST_SENTENCES = 10
 _USUAL_MOST_WORDS = 50
+#: In fewer rows of an unusual length, words and tags may match by chance.
+_LEAST_UNUSUAL_ROWS = 3
 _NAMES_OF_WORDS = ("tokens", "words")
+_NAME_OF_TAGS = re.compile(r"\b(tags?|labels|ner|u?pos)\b")
 _RECIPE = (
     "for token classification, such as named entities, pass your own dataset as in the section 'Tag each "
     "word' of docs/train/fine-tuning.md"
 )
+
+#: the number of rows for each pair of a number of words and a number of tags
+_Counts = Counter[tuple[int, int]]
 
 
 @advisory("the lists in the columns")
@@ -45,56 +53,89 @@ def list_warnings(table: Table, prompts: Sequence[str], answers: Sequence[str]) 
     return warnings
 
 
-def refuse_word_tags(table: Table, inputs: Sequence[str], target: Sequence[str]) -> None:
-    """Raise ValueError if a target column has a tag for each word of an input column."""
+def check_word_tags(table: Table, inputs: Sequence[str], target: Sequence[str]) -> list[str]:
+    """Return a warning for each target column that may have a tag for each word of an input column.
+
+    Raises:
+        ValueError: that is certain, since the number of tags follows the number of words.
+    """
     texts = [name for name in inputs if table.columns[name].kind in ("text", "category")]
+    warnings = []
     for tags in target if texts else ():
         tag_lists = _tag_lists(table, tags)
         for words in texts if any(tag_lists) else ():
-            if _has_tag_for_each_word(table.values(words, slice(_CHECKED_ROWS)), tag_lists):
+            cells = table.values(words, slice(_CHECKED_ROWS))
+            counts = _count_words_and_tags(cells, tag_lists)
+            if not _mostly_equal(counts):
+                continue
+            problem = (
+                f"a tag for each word of {words!r}, and a table can only give a text its labels as a whole"
+            )
+            if _vary_together(counts):
                 raise ValueError(
-                    f"the column {tags!r} has a tag for each word of {words!r}, and a table can only give a "
-                    f"text its labels as a whole; {_RECIPE}. To learn only which tags occur in a text, write "
-                    "'task: multilabel'"
+                    f"the column {tags!r} has {problem}; {_RECIPE}. To learn only which tags occur in a "
+                    "text, write 'task: multilabel'"
                 )
+            # sentences of one length may have as many labels by chance, such as a column for each class
+            if len(counts) > 1 or any(_entries(cell or "") for cell in cells):
+                warnings.append(f"the column {tags!r} may have {problem}; {_RECIPE}")
+    return warnings
 
 
-def refuse_sentences_as_clients(
+def check_sentences_as_clients(
     table: Table, pieces: Sequence[Piece], text: Sequence[str], target: Sequence[str]
-) -> None:
-    """Raise ValueError for rows that have only lists of words and tags, and so look like clients' tables."""
+) -> list[str]:
+    """Return a warning if the clients' tables may be rows that have only lists of words and tags.
+
+    Raises:
+        ValueError: the names of both columns confirm that, as `tokens` and `ner_tags` do.
+    """
     if len(pieces) < _LEAST_SENTENCES or not all(isinstance(piece.content, Mapping) for piece in pieces):
-        return
+        return []
     if not target or np.median(table.sizes) > _USUAL_MOST_WORDS:
-        return
+        return []
     for name in text or [name for name in _NAMES_OF_WORDS if name in table.columns]:
         cells = table.values(name, slice(_CHECKED_ROWS))
         if all(cell is None or (isinstance(cell, str) and len(cell.split()) == 1) for cell in cells):
-            raise ValueError(
-                f"the column {target[0]!r} has a tag for each word of {name!r}, so each sentence would be a "
-                f"client; {_RECIPE}. If these are clients, pass a DataFrame for each"
+            problem = (
+                f"a tag for each word of {name!r}, so each sentence would be a client; {_RECIPE}. If these "
+                "are clients, pass a DataFrame for each"
             )
+            if name.lower() in _NAMES_OF_WORDS and _NAME_OF_TAGS.search(key_of(target[0])):
+                raise ValueError(f"the column {target[0]!r} has {problem}")
+            return [f"the column {target[0]!r} may have {problem}"]
+    return []
 
 
 def _tag_lists(table: Table, name: str) -> list[list[str]]:
     """Return the entries of the first cells of a column, with an empty list for any other value."""
     kind = table.columns[name].kind
     if kind == "vector":
-        return [list(map(str, row)) for row in table.values(name, slice(_CHECKED_ROWS))]
+        rows = table.values(name, slice(_CHECKED_ROWS))
+        are_measurements = (np.nan_to_num(rows) % 1).any()
+        return [] if are_measurements else [list(map(str, row)) for row in rows]
     if kind in ("text", "category"):
         return [_entries(cell or "") for cell in table.values(name, slice(_CHECKED_ROWS))]
     return []
 
 
-def _has_tag_for_each_word(texts: Iterable[str | None], tag_lists: Sequence[Sequence[str]]) -> bool:
-    """Return True if nearly all texts have as many words as tags. A text is a list, or a sentence."""
-    rows = [(text, tags) for text, tags in zip(texts, tag_lists, strict=True) if text and tags]
-    counts = [(len(_entries(text) or text.split()), len(tags)) for text, tags in rows]
-    longer = [(words, tags) for words, tags in counts if max(words, tags) > 1]
-    if not longer or sum(words == tags for words, tags in longer) < _LEAST_SHARE * len(longer):
-        return False
-    # sentences of one length may have as many labels by chance, such as a column for each class
-    return any(_entries(text) for text, _ in rows) or len({words for words, _ in longer}) > 1
+def _count_words_and_tags(texts: Iterable[str | None], tag_lists: Sequence[Sequence[str]]) -> _Counts:
+    """Count the rows with several words or tags. A text is a list, or a sentence."""
+    rows = ((text, tags) for text, tags in zip(texts, tag_lists, strict=True) if text and tags)
+    lengths = ((len(_entries(text) or text.split()), len(tags)) for text, tags in rows)
+    return Counter(pair for pair in lengths if max(pair) > 1)
+
+
+def _mostly_equal(counts: _Counts) -> bool:
+    """Return True if nearly all of these rows have as many words as tags."""
+    equal = sum(rows for (words, tags), rows in counts.items() if words == tags)
+    return equal > 0 and equal >= _LEAST_SHARE * counts.total()
+
+
+def _vary_together(counts: _Counts) -> bool:
+    """Return True if words and tags also match in the rows that do not have the most frequent length."""
+    unusual = Counter(dict(counts.most_common()[1:]))
+    return unusual.total() >= _LEAST_UNUSUAL_ROWS and _mostly_equal(unusual)
 
 
 def _entries(cell: str) -> list[str]:

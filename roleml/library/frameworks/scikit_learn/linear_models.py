@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.core.advisories import advisory
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.frameworks.input_scaling import measure_inputs, standardised_columns
 from roleml.library.frameworks.scikit_learn.consensus import (
@@ -78,6 +79,7 @@ def _mean_count(trial: Trial) -> float:
     return mean if mean > 0 and "noise" not in trial.rounds.features else 1.0
 
 
+@advisory("the class weights")
 def class_weight_warnings(trial: Trial, estimator: Any) -> Iterator[str]:
     """Yield a warning if `class_weight="balanced"` may weigh the classes unlike the fit on all rows."""
     is_balanced = is_logistic(estimator) and estimator.class_weight == "balanced"
