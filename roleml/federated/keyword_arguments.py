@@ -230,6 +230,8 @@ class TrainKeywords(TypedDict, total=False):
     pair of them for training and testing."""
     loader_workers: Integer | None
     """the processes that read a dataset or images for a client; by default its loader's num_workers."""
+    reread_streams: bool | None
+    """false trains on the stored copy of each stream; by default, each epoch checks it for changes."""
     batch_size: Integer | None
     """the number of samples in a batch (default: 32)."""
     shuffle: bool | None

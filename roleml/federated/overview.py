@@ -564,7 +564,10 @@ class Overview:
                 )
         processor_s = time.process_time() - self._processor_s_before
         loader_workers = self._suggested_loader_workers(outcome)
-        if loader_workers:
+        if self._has_mostly_reread_streams():
+            suggestion = _command_with_options(command, {"reread_streams": False})
+            yield "note", f"most of the training time went into rereading unchanged streams; try {suggestion}"
+        elif loader_workers:
             suggestion = _command_with_options(command, {"loader_workers": loader_workers})
             yield "faster", f"{suggestion}; the run has mostly waited for its data"
         elif self.plan.options.fit and would_workers_speed_up_fit(
@@ -574,6 +577,11 @@ class Overview:
             yield "faster", f"{with_workers}; a process calls 'fit' for one client at a time"
         elif would_workers_pay(self.experiment, outcome.seconds, processor_s):
             yield "faster", f"{_command_with_options(command, {'workers': 'auto'})}; most cores were idle"
+
+    def _has_mostly_reread_streams(self) -> bool:
+        data = self._known_data
+        has_stored_streams = data is not None and getattr(data.source, "has_restartable_streams", False)
+        return has_stored_streams and self.__waiting.has_mostly_waited(LONG_READING_S)
 
     def _suggested_loader_workers(self, outcome: Outcome) -> int | None:
         """Return a value for `loader_workers` if the run has read items itself for most of its time."""

@@ -174,6 +174,41 @@ def test_a_database_that_other_threads_cannot_read_trains_from_its_stored_copy(c
     assert torch.equal(run.model.weight, train([Log(range(60)), Log(range(60))], rounds=3).model.weight)
 
 
+class CountedLog(Log):
+    readings = 0
+
+    def __iter__(self):
+        self.readings += 1
+        return super().__iter__()
+
+
+def test_an_option_keeps_the_stored_copy_and_the_weights():
+    found = []
+    for reread in (None, True, False):
+        log = CountedLog(range(60))
+        torch.manual_seed(0)
+        found.append((train([log], reread_streams=reread).model.weight.tolist(), log.readings))
+    assert found == [(found[0][0], readings) for readings in (4, 4, 2)]
+
+
+@pytest.mark.parametrize(
+    ("data", "options", "text"),
+    [([Log(range(60))], {"local_steps": 2}, "has no stored copy"), ("digits", {}, "the data have no stream")],
+)
+def test_the_option_is_rejected_without_a_stored_copy(data, options, text):
+    with pytest.raises(ValueError, match=text):
+        train(data, reread_streams=False, **options)
+
+
+@pytest.mark.parametrize(("reread", "has_note"), [(None, True), (False, False)])
+def test_a_note_names_the_option_if_rereading_takes_most_of_the_time(reread, has_note, monkeypatch, capsys):
+    hours = itertools.count(step=3600)
+    clock = SimpleNamespace(perf_counter=lambda: next(hours))
+    monkeypatch.setattr("roleml.library.data.batching.stream_batches.time", clock)
+    train([Log(range(60))], quiet=False, reread_streams=reread)
+    assert ("reread_streams=False" in capsys.readouterr().out) == has_note
+
+
 def failing_after(rows):
     yield from rows
     raise KeyError("closed")

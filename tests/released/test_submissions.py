@@ -124,6 +124,7 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("local layers", {"model": "some/model", "text": "a", "algorithm": keeping("*.score")}),
     ("answers and messages", {"model": "./chat", "text": "a", "target": "label", "task": "text"}),
     ("whole answers", {"model": "./reasoner", "text": "a", "target": "label", "task": "text"}),
+    ("reread_streams", {**LINEAR, "reader": "released_readers.Finite", "reread_streams": False}),
     ("stored streams", {**LINEAR, "reader": "released_readers.Finite"}),
     ("secret augmentation", {**LINEAR, "reader": "released_readers.Noisy", "epsilon": 8, "of": "records"}),
     (
@@ -142,6 +143,7 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
 ]
 #: the features of `REFUSED` that the last release lacks too
 UNRELEASED: set[str] = {
+    "reread_streams",
     "has_personal_model",
     "channel_axis",
     "groups in npz files",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import pickle
 import random
+import time
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from itertools import chain, count, islice, zip_longest
@@ -24,6 +25,7 @@ from roleml.library.data.in_python.item_sources import ItemSource
 from roleml.library.data.in_python.stored_items import SecondReading
 from roleml.library.data.in_python.training_items import TrainingItems
 from roleml.shared.errors import option_error
+from roleml.shared.running_passes import add_wait_for_data
 
 logger = logging.getLogger("roleml.data")
 
@@ -326,12 +328,14 @@ class StoredStreamBatches(Batches):
     def _read_streams(self) -> _NewReading | None:
         """Begin the reading for the next pass. Return None if that pass has the stored items."""
         self._is_count_outdated = False
-        if self._readings is None:
+        if self._readings is None or self._options.reread_streams is False:
             return None
+        began_s = time.perf_counter()
         reading = _NewReading(self.dataset, self._options, self._client, self._readings + 1)
         if reading.differs:
             if not getattr(self.divider, "has_several_ranks", False):
                 return reading
             warn_once(logger, _RANKS_KEEP_COPY)
+        add_wait_for_data(time.perf_counter() - began_s)
         self.dataset.streamed_samples = None
         return None

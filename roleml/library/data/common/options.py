@@ -333,6 +333,13 @@ class ReadOptions:
             minimum=0,
         ),
     ] = None
+    reread_streams: Annotated[
+        bool | None,
+        Option(
+            "false trains on the stored copy of each stream; by default, each epoch checks it for changes",
+            group=HelpGroup.READING,
+        ),
+    ] = None
 
     @property
     def white_level(self) -> int:

@@ -35,7 +35,10 @@ SLOW_AFTER_S = 10.0
 SLOW_BELOW_ITEMS_PER_S = 2000
 #: the system maps at least so much of a file for one access
 _MAPPED_AT_ONCE_BYTES = 1 << 16
-_USES_STORED_COPY = "the training uses the copy that was stored before round 1"
+_USES_STORED_COPY = (
+    "the training uses the copy that was stored before round 1; if the stream never changes, write "
+    "'reread_streams: false'"
+)
 
 
 class Beginning(NamedTuple):

@@ -60,8 +60,12 @@ _MOST_DIVIDED_ITEMS = 1_000_000
 _CANNOT_BE_DIVIDED = "cannot be divided or mixed with other data; give each client one stream"
 _CANNOT_BE_COUNTED = "its rule 'min_count' cannot count the rows of a stream; use a dataset with an index"
 _SAME_IN_EACH_EPOCH = (
-    "with 'prefetch', a stream is read only once, so its random items are the same in each epoch; remove "
-    "'prefetch' to get new ones"
+    "with {option!r}, a stream is read only once, so its random items are the same in each epoch; remove "
+    "{option!r} to get new ones"
+)
+_HAS_NO_COPY = (
+    "is false, but a stream has no stored copy if it is too long, comes from Keras, or is read with "
+    "'local_steps'; remove it"
 )
 _TOO_LONG = (
     "a stream is too long to be stored, so each pass reads it again, and shuffles only neighbouring items"
@@ -150,6 +154,9 @@ def with_stored_streams(
     training = [piece for piece in pieces if piece.part in (None, "train")]
     streams = [piece for piece in training if is_stream(piece.content)]
     is_one_site = options.reader is not None and (options.clients or 1) == 1
+    keeps_copy = options.reread_streams is False
+    if keeps_copy and not streams and options.reader is None:
+        raise option_error("reread_streams", "has no effect, since the data have no stream; remove it")
     if not streams or not (is_one_site or all(piece.client for piece in streams)):
         return pieces
     if len(streams) < len(training) or divides_anew(options):
@@ -185,6 +192,10 @@ def with_stored_streams(
     if any(getattr(piece.content, "num_workers", 0) for piece in streams):
         warnings.append("a stream is read without its loader's workers, since its order would depend on them")
     stored, further_warnings = known[key]
+    if keeps_copy and any(
+        getattr(_without_loader(each.content), "stream", None) is not None for each in stored
+    ):
+        raise option_error("reread_streams", _HAS_NO_COPY)
     warnings += further_warnings
     return list(stored)
 
@@ -273,7 +284,8 @@ def _store_whole_or_samples(
 ) -> dict[int, StoredItems]:
     """Store these numbered training streams in place of all their passes, if that suits all of them."""
     needs_fixed_rows = floors().min_count > 1
-    whole = read_whole(streams, stops_if_slow=stops_if_slow and not (needs_fixed_rows or options.prefetch))
+    keeps_copy = bool(options.prefetch) or options.reread_streams is False
+    whole = read_whole(streams, stops_if_slow=stops_if_slow and not (needs_fixed_rows or keeps_copy))
     again = {}
     for at, items in whole.items():
         with rng_state.seeded("stream again"):
@@ -283,9 +295,10 @@ def _store_whole_or_samples(
     has_changes = not changes.isdisjoint(again.values())
     if len(whole) < len(streams):
         warnings.append(_TOO_LONG)
-    elif options.prefetch or not has_changes:
+    elif keeps_copy or not has_changes:
         if has_changes:
-            warnings.append(_SAME_IN_EACH_EPOCH)
+            option = "prefetch" if options.prefetch else "reread_streams"
+            warnings.append(_SAME_IN_EACH_EPOCH.format(option=option))
         for at, items in whole.items():
             if again[at] is SecondReading.REORDERED and options.shuffle:
                 items.sort_by_content()
