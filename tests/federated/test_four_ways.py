@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -24,9 +25,14 @@ from roleml.simulation.groups import lending
 from tests.federated.varied_modules import CLASSES, EXAMPLES, FEATURES, WORDS, Example
 from tests.programs import ROOT
 
-pytestmark = pytest.mark.one_try("code")
+pytestmark = [
+    pytest.mark.one_try("code"),
+    pytest.mark.filterwarnings("ignore:`torch.nn.utils.weight_norm` is deprecated"),
+]
 
 CLIENTS, ROUNDS, EPOCHS, BATCH, LR, SAMPLES = 3, 2, 2, 8, 0.1, 66
+#: examples with hooks, closures, state or random numbers, which a worker could lose
+HARD_FOR_WORKERS = ["lambda", "parameter hook", "counter in an attribute", "dropout", "loss with a buffer"]
 
 
 def samples_for(example: Example) -> tuple[torch.Tensor, torch.Tensor]:
@@ -87,29 +93,38 @@ def simulate(example: Example, **options: Any) -> federated.Trained:
     )
 
 
-def save_weights_of_workers() -> None:
-    weights = {name: simulate(example, workers=2).model.state_dict() for name, example in EXAMPLES.items()}
+def save_weights_of_workers(names: list[str]) -> None:
+    weights = {name: simulate(EXAMPLES[name], workers=2).model.state_dict() for name in names}
     torch.save(weights, "weights.pt")
 
 
-@pytest.fixture(scope="module")
-def weights_of_workers(tmp_path_factory: pytest.TempPathFactory) -> Any:
-    """Train all examples with workers, in a new process. This one has threads, so it cannot fork them."""
-    folder = tmp_path_factory.mktemp("workers")
+def train_with_workers(names: list[str], folder: Path) -> Any:
+    """Train the examples with workers, in a new process. This one has threads, so it cannot fork them."""
     program = (
         f"import sys; sys.path.insert(0, {str(ROOT)!r}); "
-        "from tests.federated.test_four_ways import save_weights_of_workers; save_weights_of_workers()"
+        "from tests.federated.test_four_ways import save_weights_of_workers; "
+        f"save_weights_of_workers({names})"
     )
     subprocess.run([sys.executable, "-c", program], cwd=folder, check=True)
     return torch.load(folder / "weights.pt")
 
 
-@pytest.mark.timeout(900)  # the first test waits for the workers of all examples
-@pytest.mark.filterwarnings("ignore:`torch.nn.utils.weight_norm` is deprecated")
+@pytest.mark.timeout(900)  # one program trains all examples of a row
+@pytest.mark.parametrize(
+    "names",
+    [HARD_FOR_WORKERS, [name for name in EXAMPLES if name not in HARD_FOR_WORKERS]],
+    ids=["hard examples", "other examples"],
+)
+@pytest.mark.first_rows(1)
+def test_workers_give_the_weights_of_separate_actors(names: list[str], tmp_path: Path) -> None:
+    expected = {name: simulate(EXAMPLES[name], separate_actors=True).model.state_dict() for name in names}
+    torch.testing.assert_close(train_with_workers(names, tmp_path), expected, rtol=0, atol=0)
+
+
 @pytest.mark.filterwarnings("ignore:There is a performance drop")  # `vmap` loops over the clients of a bag
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_all_ways_give_the_same_weights_or_say_why_not(
-    name: str, weights_of_workers: Any, monkeypatch: pytest.MonkeyPatch
+def test_all_ways_in_one_process_give_the_same_weights_or_say_why_not(
+    name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     example = EXAMPLES[name]
     logged_warnings.clear()
@@ -126,7 +141,6 @@ def test_all_ways_give_the_same_weights_or_say_why_not(
     grouped = simulate(example)
     assert "one for each client" not in str(grouped)
     torch.testing.assert_close(grouped.model.state_dict(), weights, rtol=0, atol=0)
-    torch.testing.assert_close(weights_of_workers[name], weights, rtol=0, atol=0)
 
     if example.obstacle is not None:
         with pytest.raises(ConfigError, match=f"'stack' has no effect, since .*{example.obstacle}"):
