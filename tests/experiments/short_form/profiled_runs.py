@@ -1,4 +1,4 @@
-"""A program that begins and resumes runs on several kinds of data, and counts the calls that they make.
+"""A program that begins and resumes the kinds of runs that its arguments name, and counts their calls.
 
 It needs a process of its own, since a profiler does not see the threads that earlier runs have started.
 """
@@ -58,7 +58,7 @@ def simulate_handwritten(**options):
     simulation.run(simulation.Experiment(Path("own.yaml").absolute(), config), record=Path("own"))
 
 
-def main():
+def main(kinds):
     write_files()
     train = partial(federated.train, clients=2)
     module = torch.nn.Linear(3, 2)
@@ -80,14 +80,14 @@ def main():
     threading.setprofile(note_call)
     sys.setprofile(note_call)
     counts = {}
-    for kind, run in runs.items():
+    for kind in kinds:
         for step, rounds in (("new", 1), ("resumed", 2)):
             EVENTS.clear()
-            run(rounds=rounds, checkpoint=f"saved-{kind}", resume=True)
+            runs[kind](rounds=rounds, checkpoint=f"saved-{kind}", resume=True)
             before_folder = EVENTS[: EVENTS.index("roleml.experiments.lifecycle:open_run")]
             counts[f"{step} {kind}"] = {"all": Counter(EVENTS), "before_folder": Counter(before_folder)}
     Path("counts.json").write_text(json.dumps(counts))
 
 
 if __name__ == "__main__":
-    main()
+    main(sys.argv[1:])

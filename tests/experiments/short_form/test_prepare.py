@@ -6,6 +6,7 @@ import ast
 import json
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -13,17 +14,26 @@ import pytest
 from roleml.experiments.short_form.looking.plan import Plan
 from tests.imports import ROOT, imported_modules, source_files
 
-TRAININGS = ["digits", "arrays", "table", "images", "loader", "streams", "read"]
-KINDS = [*TRAININGS, "trees", "handwritten", "start_from", "hierarchy", "virtual"]
+QUICK_KINDS = ("table", "loader", "trees")
+LONG_TRAININGS = ("digits", "arrays", "images", "streams", "read")
+LONG_KINDS = (*LONG_TRAININGS, "handwritten", "start_from", "hierarchy", "virtual")
+TRAININGS = ["table", "loader", *(pytest.param(kind, marks=pytest.mark.long) for kind in LONG_TRAININGS)]
+KINDS = [*QUICK_KINDS, *(pytest.param(kind, marks=pytest.mark.long) for kind in LONG_KINDS)]
 
 
 @pytest.fixture(scope="module")
 def counts(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("profiled")
-    program = Path(__file__).with_name("profiled_runs.py")
-    done = subprocess.run([sys.executable, program], cwd=folder, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return json.loads((folder / "counts.json").read_text())
+    """Return a function that gives the counts of a run. The quick kinds share a program, as do the others."""
+
+    @cache
+    def profile(kinds):
+        folder = tmp_path_factory.mktemp("profiled")
+        command = [sys.executable, Path(__file__).with_name("profiled_runs.py"), *kinds]
+        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+        return json.loads((folder / "counts.json").read_text())
+
+    return lambda step, kind: profile(QUICK_KINDS if kind in QUICK_KINDS else LONG_KINDS)[f"{step} {kind}"]
 
 
 def calls_of(function, events):
@@ -47,7 +57,7 @@ def test_only_prepare_decides_and_compiles(function):
 @pytest.mark.parametrize("step", ["new", "resumed"])
 @pytest.mark.parametrize("kind", TRAININGS)
 def test_a_training_resolves_its_options_once(counts, step, kind):
-    run = counts[f"{step} {kind}"]
+    run = counts(step, kind)
     once = ["resolve_choices", "merging_of", "steps_of", "make_architecture", "decide_data", "compile_run"]
     assert {name: calls_of(name, run["all"]) for name in once} == dict.fromkeys(once, 1)
     # An algorithm has state, so the trial of the model makes its own. The check of the roles, which knows
@@ -57,21 +67,21 @@ def test_a_training_resolves_its_options_once(counts, step, kind):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_resumed_run_reads_its_decisions_and_settings_once(counts, kind):
-    events = counts[f"resumed {kind}"]["all"]
+    events = counts("resumed", kind)["all"]
     assert (events["decisions.json"], events["settings.json"]) == (1, 1)
     assert calls_of("check_samples", events)
 
 
 @pytest.mark.parametrize("kind", TRAININGS)
 def test_only_a_new_run_guesses_the_format_of_its_batches(counts, kind):
-    assert calls_of("adapt_data_to_model", counts[f"new {kind}"]["all"]) == 1
-    assert calls_of("adapt_data_to_model", counts[f"resumed {kind}"]["all"]) == 0
+    assert calls_of("adapt_data_to_model", counts("new", kind)["all"]) == 1
+    assert calls_of("adapt_data_to_model", counts("resumed", kind)["all"]) == 0
 
 
 @pytest.mark.parametrize("step", ["new", "resumed"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_run_of_this_version_enters_no_code_for_earlier_runs(counts, step, kind):
-    assert [name for name in counts[f"{step} {kind}"]["all"] if "compat:" in name] == []
+    assert [name for name in counts(step, kind)["all"] if "compat:" in name] == []
 
 
 def test_a_plan_reads_its_data_without_importing_the_algorithm(tmp_path):
