@@ -1,6 +1,6 @@
 """With each architecture, each pair of options either learns, or is refused before the run.
 
-`make test` runs a sample of the combinations, and `make combinations` all of them.
+`make test` and `make test-long` share a sample of the combinations, and `make combinations` runs all of them.
 """
 
 from __future__ import annotations
@@ -98,6 +98,7 @@ def test_a_pair_is_refused_before_the_run(run, tmp_path):
 
 
 @pytest.mark.parametrize("run", sample([run for run in RUNS if not is_refused(run)], 30), ids="-".join)
+@pytest.mark.first_rows(2)
 def test_a_pair_learns(run, tmp_path):
     result = federated.train(**options_of(run), output=tmp_path, quiet=True).result
     assert result.get("test_loss", result.get("clients.test_loss")) < 0.7 * math.log(10)

@@ -1,6 +1,6 @@
 """A group trainer and separate actors give the same bits, with each algorithm, step and architecture.
 
-`make test` runs a sample of the combinations, and `make combinations` all of them.
+`make test` and `make test-long` share a sample of the combinations, and `make combinations` runs all of them.
 """
 
 from __future__ import annotations
@@ -50,6 +50,7 @@ def trained(run, folder, **more):
 
 
 @pytest.mark.parametrize("run", sample(RUNS, 29), ids="-".join)
+@pytest.mark.first_rows(2)
 def test_both_ways_give_the_same_bits(run, tmp_path, monkeypatch):
     groups, prepare = [], GroupTrainer.prepare
     monkeypatch.setattr(GroupTrainer, "prepare", lambda self: (groups.append(self), prepare(self)))

@@ -1,6 +1,6 @@
 """Every pair of options either trains a network with each kind of entry, or is refused before the run.
 
-`make test` runs a tenth of the combinations, and `make combinations` all of them.
+`make test` and `make test-long` share a tenth of the combinations, and `make combinations` runs all of them.
 """
 
 from __future__ import annotations
@@ -50,6 +50,7 @@ def test_the_check_refuses_pairs_with_the_reason(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "options", sample(RUNS, 10), ids=lambda run: "-".join(run.values()).replace(" ", "+")
 )
+@pytest.mark.first_rows(2)
 def test_a_combination_learns(options: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # with secret noise, the last losses of a run would depend on chance
     monkeypatch.setattr("roleml.library.updates.gaussian._normal", np.random.default_rng(0).standard_normal)

@@ -229,6 +229,7 @@ def test_a_simulation_counts_only_the_cores_that_it_may_use(app: Application, mo
     assert limits == [3]
 
 
+@pytest.mark.first_rows(2)
 def test_the_error_of_an_awaited_run_fails_the_run(
     app: Application, where: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -285,6 +286,7 @@ def test_a_batch_that_loses_its_reader_is_not_complete(
 
 
 @pytest.mark.parametrize("role", ["server", "client"])
+@pytest.mark.each_value
 def test_an_element_that_cannot_be_written_fails_the_run(
     app: Application, where: list[str], role: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -301,6 +303,7 @@ def test_an_element_that_cannot_be_written_fails_the_run(
 @pytest.mark.parametrize(
     "where", ["workers", pytest.param("processes", marks=pytest.mark.slow)], indirect=True
 )
+@pytest.mark.first_rows(1)
 def test_a_process_that_ends_while_it_writes_fails_the_run(app: Application, where: list[str]) -> None:
     app.write(client=app.role("Client", "$run/model.txt"), commands=WORK)
     Path("dies").touch()
@@ -428,6 +431,7 @@ def test_a_batch_without_saved_progress_begins_a_new_run(app: Application) -> No
     ],
 )
 @pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.each_value
 def test_a_value_that_needs_pickle_is_one_warning(
     app: Application, argument: str, where_sent: str, workers: int
 ) -> None:

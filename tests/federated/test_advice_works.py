@@ -21,6 +21,7 @@ def concordance(model, batches):
 
 @pytest.mark.parametrize("architecture", ["server", "gossip"])
 @pytest.mark.parametrize("best", [min, max])
+@pytest.mark.each_value
 def test_metric_mode_says_which_round_is_the_best(best, architecture):
     options = {"evaluate": concordance, "metric": "c_index", "rounds": 3, "architecture": architecture}
     run = train(SGDClassifier(), metric_mode=best.__name__, **options)

@@ -136,7 +136,8 @@ def test_answers_that_cannot_be_learnt_are_refused(tmp_path, rows, options, erro
         train(write_language_model(tmp_path / "plain", None), rows, **options)
 
 
-@pytest.mark.parametrize("template", [None, TEMPLATE], ids=["plain", "template"])
+@pytest.mark.parametrize("template", [TEMPLATE, None], ids=["template", "plain"])
+@pytest.mark.first_rows(1)
 def test_predict_gives_the_learnt_answers(tmp_path, template, capsys):
     model = write_language_model(tmp_path / "model", template)
     run = train(model, ROWS, **ALPACA, clients=1, epochs=60, lr=0.01, model_args={"layers": "all-linear"})

@@ -283,13 +283,14 @@ def test_a_test_part_that_does_not_fit_fails_before_the_first_round(tmp_path):
     ("make", "options", "scans"),
     [
         (plain, {}, 1),
+        (plain, {"classes": [0, 1]}, 0),
+        (plain, {"classes": [0, 1], "alpha": 10}, 1),
         (lambda index: (*plain(index), index), {}, 1),
         (lambda index: dict(zip(("signal", "kind"), plain(index), strict=True)), {}, 1),
         (lambda index: (noise(index, 4), index % 3), {"loss": nn.CrossEntropyLoss(ignore_index=2)}, 1),
-        (plain, {"classes": [0, 1]}, 0),
-        (plain, {"classes": [0, 1], "alpha": 10}, 1),
     ],
 )
+@pytest.mark.first_rows(3)
 def test_items_are_scanned_once_and_only_if_needed(make, options, scans):
     dataset = Made(100, make)
     weights(dataset, rounds=1, test=0, **options)
@@ -532,6 +533,7 @@ def test_the_test_part_of_a_model_that_had_whole_labels_is_recognised(make, opti
 
 
 @pytest.mark.parametrize("steps", [3, None])
+@pytest.mark.first_rows(1)
 def test_a_refused_resume_names_local_steps_as_the_user_writes_it(steps):
     weights(Made(8, plain), clients=2, local_steps=2, rounds=1, checkpoint="saved")
     with pytest.raises(Exception, match=r"\blocal_steps( was|:) 2"):

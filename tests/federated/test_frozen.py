@@ -102,6 +102,7 @@ class Averaged(nn.Module):
         (unfreeze_in_second_epoch, {"validation": 0.2, "baselines": True}),
     ],
 )
+@pytest.mark.first_rows(4)
 def test_weights_that_fit_changes_are_merged_as_if_they_had_never_been_frozen(fit: Any, options: Any) -> None:
     late = train(small_net(frozen_body=True), fit=fit, lr=0.3, **options)
     plain = train(small_net(frozen_body=False), fit=fit, lr=0.3, **options)
@@ -112,6 +113,7 @@ def test_weights_that_fit_changes_are_merged_as_if_they_had_never_been_frozen(fi
 
 @pytest.mark.parametrize("options", [{"workers": 2}, {"architecture": "async", "clock": "virtual"}])
 @pytest.mark.system
+@pytest.mark.first_rows(1)
 def test_other_processes_merge_unfrozen_weights(options: Any) -> None:
     late = train(small_net(frozen_body=True), fit=unfreeze_only_meanwhile, lr=0.3, **options)
     plain = train(small_net(frozen_body=False), fit=unfreeze_only_meanwhile, lr=0.3, **options)
@@ -130,6 +132,7 @@ def test_other_processes_merge_unfrozen_weights(options: Any) -> None:
         {"updates": ["secure-sum"]},
     ],
 )
+@pytest.mark.first_rows(2)
 def test_a_moving_average_in_forward_reaches_the_result(options: Any) -> None:
     frozen = train(Averaged(frozen=True), lr=0.3, **options)
     plain = train(Averaged(frozen=False), lr=0.3, **options)
@@ -184,6 +187,7 @@ def test_a_stack_merges_frozen_weights_that_begin_to_change_late(monkeypatch: py
 
 
 @pytest.mark.parametrize("options", [{"architecture": "gossip"}, {"algorithm": "scaffold"}])
+@pytest.mark.first_rows(1)
 def test_a_frozen_embedding_with_max_norm_trains_like_one_with_short_rows(options: Any) -> None:
     rows = 3 * torch.randn(50, 4, generator=torch.Generator().manual_seed(2))
     words = torch.arange(96)[:, None] % 50
@@ -222,6 +226,7 @@ def test_a_run_that_cannot_merge_unfrozen_weights_names_them(options: Any, obsta
 
 
 @pytest.mark.parametrize("algorithm", ["fednova", "scaffold", "ditto"])
+@pytest.mark.first_rows(1)
 def test_weights_that_fit_freezes_still_count_as_trained(algorithm: str) -> None:
     def plain_fit(model: Any, batches: Any, optimizer: Any) -> None:
         run_epoch(model, batches, optimizer)

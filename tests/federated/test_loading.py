@@ -59,6 +59,7 @@ def edit(*, options: Any = None, cls: str | None = None, **arguments: Any) -> No
 
 
 @pytest.mark.parametrize("model", ["mlp", "trees", LogisticRegression, SGDClassifier(loss="modified_huber")])
+@pytest.mark.first_rows(3)
 def test_a_moved_run_predicts_as_before_without_its_data(model: Any, capsys: Any) -> None:
     before = train(model).predict_proba("new.csv")
     Path("t.csv").unlink()
@@ -74,6 +75,7 @@ def test_a_moved_run_predicts_as_before_without_its_data(model: Any, capsys: Any
 
 
 @pytest.mark.parametrize("model", ["mlp", "trees"])
+@pytest.mark.first_rows(1)
 def test_predictions_have_the_identifiers_of_their_rows_as_written(model: str, capsys: Any) -> None:
     train(model)
     Path("new.csv").write_text("Patient No;age;sex\n007;80;m\n\n1.10;20;m\n;85;f\n")
@@ -134,6 +136,7 @@ def test_an_output_that_is_no_number_is_not_the_first_class() -> None:
 
 
 @pytest.mark.parametrize("model", ["mlp", "trees"])
+@pytest.mark.first_rows(1)
 def test_a_line_that_gets_no_prediction_is_named(model: str, caplog: Any) -> None:
     Path(file := f"{model}.csv").write_text("sex,age\nm,80\nf,20\nTotal,100\n")
     assert len(train(model, rounds=1).predict(file)) == 2
@@ -304,7 +307,8 @@ def test_the_loss_still_tells_what_the_outputs_mean(kind: str) -> None:
     assert federated.load("run", model).predict(X) == run.predict(X)
 
 
-@pytest.mark.parametrize("end", ["interrupted", "failed", "killed"])
+@pytest.mark.parametrize("end", ["interrupted", "killed", "failed"])
+@pytest.mark.first_rows(2)
 def test_a_continued_run_that_does_not_complete_predicts_as_before(
     end: str,
     monkeypatch: pytest.MonkeyPatch,

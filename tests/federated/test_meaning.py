@@ -54,6 +54,7 @@ def first():
     ],
     ids=["order", "scales", "fewer categories and classes", "a further column"],
 )
+@pytest.mark.first_rows(3)
 def test_a_continued_model_gets_the_numbers_that_it_has_learnt(first, change):
     second = train("mlp", change(TABLE), target="y", start_from=first, **STILL)
     assert second.classes == first.classes
@@ -206,6 +207,7 @@ def dataset(*fields):
     "name",
     ["segmentation_with_a_void_label", "survival", "sample_weights", "several_heads", "packed_lstm"],
 )
+@pytest.mark.first_rows(2)
 def test_a_task_with_its_own_dataset_and_loss_is_continued(name, caplog):
     task = TASKS[name]()
     earlier = train(task.model, task.data, loss=task.loss, rounds=1)

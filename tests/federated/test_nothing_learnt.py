@@ -57,7 +57,8 @@ class WithCarelessServer(Architecture):
         }
 
 
-@pytest.mark.parametrize("architecture", ["server", "async", "hierarchy", "gossip", "local", "pooled"])
+@pytest.mark.parametrize("architecture", ["server", "gossip", "async", "hierarchy", "local", "pooled"])
+@pytest.mark.first_rows(2)
 def test_a_training_that_changes_no_weight_gets_a_warning(architecture: str, caplog: Any) -> None:
     train(nn.Linear(4, 3), fit=lambda model, batches: len(list(batches)), architecture=architecture)
     assert "round 1 has changed no weight of the model (weight, bias)" in caplog.text
@@ -124,6 +125,7 @@ def test_an_algorithm_that_needs_dense_gradients_says_so(options: Any, cause: st
 
 
 @pytest.mark.parametrize("algorithm", ["fedprox", "fednova", "ditto"])
+@pytest.mark.first_rows(1)
 def test_other_algorithms_train_sparse_embeddings_like_dense_ones(algorithm: str) -> None:
     weights = []
     for sparse in (True, False):

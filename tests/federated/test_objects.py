@@ -197,6 +197,7 @@ def test_the_lines_before_the_training_name_each_guess_with_its_option(capsys: A
 
 
 @pytest.mark.parametrize("name", ["survival", "autoencoder", "tagging_padded_by_batch"])
+@pytest.mark.first_rows(1)
 def test_a_model_of_raw_batches_is_trained_further(name: str) -> None:
     task = TASKS[name]()
     first = train(task.model, task.data, loss=task.loss)
@@ -304,6 +305,7 @@ def test_a_margin_loss_keeps_the_signs_of_its_labels() -> None:
 
 @pytest.mark.parametrize("form", [lambda *pair: pair, TensorDataset])
 @pytest.mark.parametrize(("raw", "white"), [(None, 1), (True, 255)])
+@pytest.mark.each_value
 def test_scaled_pixels_are_named_and_raw_ones_are_kept(form, raw, white, capsys) -> None:
     seen = []
 

@@ -60,6 +60,7 @@ class DirectObserver(Observer):
 
 
 @pytest.mark.parametrize("options", [{"merger": "median"}, {"updates": "secure-sum"}, {"updates": "half"}])
+@pytest.mark.first_rows(2)
 def test_a_round_that_only_measures_is_not_judged(options, caplog):
     run = train(star(MeasuresFirst), **options)
     assert "not applied" not in caplog.text

@@ -94,6 +94,7 @@ def is_scaled(module, data, *, on_devices=False, **options):
 
 @pytest.mark.parametrize("on_devices", [False, True], ids=["simulated", "on devices"])
 @pytest.mark.parametrize("name", SELF_SCALING)
+@pytest.mark.each_value
 def test_a_module_that_scales_its_outputs_is_recognised_in_any_unit(name, on_devices):
     for unit in UNITS:
         for period in (31.0, PAST):  # over a whole period, all windows have the same mean
@@ -101,7 +102,8 @@ def test_a_module_that_scales_its_outputs_is_recognised_in_any_unit(name, on_dev
             assert not is_scaled(module, series(*unit, period), on_devices=on_devices), (unit, period)
 
 
-@pytest.mark.parametrize("name", [*PLAIN, "revin", "differences"])
+@pytest.mark.parametrize("name", ["revin", *PLAIN, "differences"])
+@pytest.mark.first_rows(5)
 def test_a_module_whose_outputs_are_standardised_is_scaled(name):
     past, future = series(0, 2**0.5)
     for offset, amplitude in UNITS:

@@ -82,13 +82,14 @@ class Peers(Architecture):
 RUNS = {
     "fedadam": {"algorithm": "fedadam"},
     "state without weights": {"model": WithStateOfOptimizer},
-    "hierarchy": {"architecture": {"type": "hierarchy", "options": {"aggregators": 2, "steps": 1}}},
-    **{name: {"architecture": name} for name in ("gossip", "local", "pooled")},
     "own peers": {"architecture": f"{__name__}.Peers"},
+    **{name: {"architecture": name} for name in ("gossip", "local", "pooled")},
+    "hierarchy": {"architecture": {"type": "hierarchy", "options": {"aggregators": 2, "steps": 1}}},
 }
 
 
 @pytest.mark.parametrize("name", RUNS)
+@pytest.mark.first_rows(4)
 def test_a_killed_run_ends_with_the_weights_of_an_undisturbed_one(name, caplog):
     with copying_checkpoints("saved", after_round=2):
         whole = train(**RUNS[name])

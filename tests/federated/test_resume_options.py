@@ -38,6 +38,7 @@ def train(rounds: int, **options: Any) -> federated.Trained:
     [({}, {**DEFAULTS, "task": "classification", "normalize": True}), (DEFAULTS, {})],
     ids=["added", "removed"],
 )
+@pytest.mark.first_rows(1)
 def test_a_default_may_be_written_out_in_one_part_of_a_run(first: Any, second: Any) -> None:
     begun = train(1, **first)
     continued = train(2, **second)
@@ -59,6 +60,7 @@ def test_another_value_than_the_default_is_another_run(name: str, value: Any) ->
 
 
 @pytest.mark.parametrize("data", ["clinics", ["clinics/north.csv", "clinics/south.csv"]], ids=str)
+@pytest.mark.first_rows(1)
 def test_a_resume_names_the_changed_file(data: Any) -> None:
     train(1, data=data)
     with Path("clinics/south.csv").open("a") as file:

@@ -70,6 +70,7 @@ def expected_epochs(clients: int) -> list[tuple[int, float, int, int]]:
     "architecture",
     ["server", "gossip", "local", "pooled", {"type": "hierarchy", "options": {"aggregators": 2, "steps": 2}}],
 )
+@pytest.mark.first_rows(2)
 def test_each_client_trains_with_the_values_of_the_round(architecture: Any) -> None:
     clients = 1 if architecture == "pooled" else 4
     assert epochs_seen(architecture=architecture, epochs=EPOCHS) == expected_epochs(clients)
@@ -80,6 +81,7 @@ def test_each_client_trains_with_the_values_of_the_round(architecture: Any) -> N
     "options",
     [{"per_round": 1}, {"architecture": "async"}, {"updates": "secure-sum", "separate_actors": True}],
 )
+@pytest.mark.first_rows(2)
 def test_a_schedule_follows_the_run_and_not_the_turns_of_a_client(options: Any) -> None:
     seen = epochs_seen(lr=lambda number: 0.4 / 2**number, **options)
     assert {each[:2] for each in seen} == set(enumerate(RATES))
@@ -232,6 +234,7 @@ ENDLESS = {
 @pytest.mark.parametrize(
     "form", [lambda values: dict(enumerate(values)), lambda values: lambda i: values[i % 3]]
 )
+@pytest.mark.each_value
 def test_an_endless_run_computes_its_schedules_on_demand(architecture: Any, form: Any) -> None:
     seen = epochs_seen(architecture=architecture, lr=form(RATES), epochs=form(EPOCHS), **ENDLESS)
     assert seen == expected_epochs(4)
@@ -251,6 +254,7 @@ def test_a_wrong_late_step_of_an_endless_run_is_refused_at_once() -> None:
 
 
 @pytest.mark.parametrize("lr", [dict(enumerate(RATES)), lambda i: RATES[i % 3]])
+@pytest.mark.first_rows(1)
 def test_a_short_run_can_be_continued_as_an_endless_one(lr: Any, tmp_path: Path) -> None:
     options = {**ENDLESS, "lr": lr, "checkpoint": tmp_path / "saved", "resume": True}
     epochs_seen(**options | {"rounds": 2})

@@ -80,14 +80,16 @@ def test_a_round_of_whole_batches_is_one_step_on_all_data_and_leaves_the_given_m
         (pd.DataFrame(X, columns=list("abcd")).assign(kind=Y), {"target": "kind"}),
         ([(X[:100], Y[:100]), (X[100:], Y[100:])], {"clients": None}),
         (lambda client: (X[client::3], Y[client::3]), {}),
+        ((X, Y), {"algorithm": "FedProx"}),
         ((X, Y), {"alpha": 0.5}),
         ((X, Y), {"classes_per_client": 2}),
         ((X[:200], Y[:200]), {"test": (X[200:], Y[200:])}),
         ((X, Y), {"optimizer": {"type": torch.optim.SGD, "options": {"momentum": 0.5}}}),
         ((X, Y), {"loss": nn.functional.cross_entropy, "optimizer": "adam"}),
-        *(((X, Y), {"algorithm": name}) for name in ("scaffold", "FedProx", "ditto", "fedavgm", "median")),
+        *(((X, Y), {"algorithm": name}) for name in ("scaffold", "ditto", "fedavgm", "median")),
     ],
 )
+@pytest.mark.first_rows(5)
 def test_what_people_bring_is_learnt(data: Any, options: dict[str, Any]) -> None:
     assert train(data=data, lr=0.5, batch_size=8, **options).result["test_accuracy"] > 0.8
 
@@ -116,6 +118,7 @@ def test_prices_are_predicted_in_their_unit() -> None:
         ([], nn.functional.binary_cross_entropy_with_logits),
     ],
 )
+@pytest.mark.first_rows(2)
 def test_one_output_tells_two_classes_apart(last: list[nn.Module], loss: Any) -> None:
     y = np.where(X[:, 0] > 0, 2, 1)
     run = train(lambda: nn.Sequential(nn.Linear(4, 1), *last), (X, y), loss=loss, lr=0.5, batch_size=8)

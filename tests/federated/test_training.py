@@ -81,6 +81,7 @@ def test_the_summary_has_the_results_of_the_returned_model(capsys: Any) -> None:
 @pytest.mark.parametrize("line", ["simulate short.yaml", "train digits --model mlp --rounds 1 --clients 2"])
 @pytest.mark.parametrize("more", [[], ["--checkpoint", "state"]])
 @pytest.mark.extra
+@pytest.mark.each_value
 def test_the_suggested_commands_continue_and_compare(line: str, more: list[str], capsys: Any) -> None:
     load(SHORT)
     assert main([*line.split(), *more, "-o", "runs/a"]) == 0
@@ -122,6 +123,7 @@ def test_estimators_come_back_trained(model: Any, y: Any, options: dict[str, Any
 @pytest.mark.parametrize(
     ("y", "classes"), [(Y + 1, None), (np.array(["b", "c", "a"])[Y], ["b", "c", "a"]), (Y == 1, None)]
 )
+@pytest.mark.each_value
 def test_an_estimator_predicts_the_labels_that_it_was_given(model: Any, y: Any, classes: Any) -> None:
     trained = train(model, (X, y), classes=classes)
     assert trained.predict(X) == trained.model.predict(X).tolist()

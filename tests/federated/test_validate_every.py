@@ -27,6 +27,7 @@ def curve(run: Any, name: str = "val_loss") -> dict[Any, Any]:
 
 @pytest.mark.parametrize("architecture", ["server", "hierarchy", "gossip", "local", "pooled"])
 @pytest.mark.parametrize("prefix", ["", "clients."])
+@pytest.mark.each_value
 def test_only_the_multiples_and_the_last_round_are_measured(architecture: str, prefix: str) -> None:
     options = {"architecture": architecture, "metric": f"{prefix}loss"}
     name = f"{prefix}val_loss"
@@ -59,6 +60,7 @@ def test_patience_counts_measurements_also_after_a_resume() -> None:
 
 @pytest.mark.parametrize("architecture", ["server", "gossip"])
 @pytest.mark.parametrize("metric", ["loss", "clients.loss"])
+@pytest.mark.each_value
 def test_a_run_that_ends_early_measures_its_last_round(architecture: str, metric: str) -> None:
     run = train(architecture=architecture, metric=metric, validate_every=3, max_seconds=1e-6)
     assert run.result == train(architecture=architecture, metric=metric, rounds=1).result

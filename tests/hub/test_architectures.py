@@ -151,12 +151,13 @@ if LONG:  # each takes a minute, so only `make faults` has them
         ({"architecture": "async", "baselines": True}, {"min_count": 5}),
         ({"architecture": "local"}, {}),
         ({**architecture("gossip", mode="push"), "updates": "int8"}, {"columns": ["size", "label"]}),
+        ({"architecture": "hierarchy", **SUM}, SAFE_RULES),
         ({**architecture("gossip", graph="complete"), "algorithm": "median"}, {}),
         ({**architecture("hierarchy", aggregators=1, steps=2), "algorithm": TRIMMED}, {}),
         ({**architecture("hierarchy", aggregators=[2, 1]), "updates": "small"}, {}),
-        ({"architecture": "hierarchy", **SUM}, SAFE_RULES),
     ],
 )
+@pytest.mark.first_rows(4)
 def test_all_devices_train(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: Any, rules: Any) -> None:
     write_tables(tmp_path)
     seen = Sites(tmp_path, monkeypatch, *NAMES, keys=rules is SAFE_RULES).run(study(**options), rules)

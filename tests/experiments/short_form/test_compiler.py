@@ -48,6 +48,7 @@ def experiment(changes=None, **options):
     "options", [{}, {"model": "trees"}, {"algorithm": "fedadam", "updates": "small", "metric": "f1"}]
 )
 @pytest.mark.parametrize("seed", [0, 5])
+@pytest.mark.each_value
 def test_the_description_says_what_the_configuration_does(options, seed):
     compiled = experiment(seed=seed, **options).with_run_seed()
     read = Description.of_handwritten(compiled.config)
@@ -91,6 +92,7 @@ def test_an_escaped_name_expands_to_itself(name):
 
 
 @pytest.mark.parametrize("model", ["mlp", "trees"])
+@pytest.mark.first_rows(1)
 def test_names_that_look_like_templates_are_used_as_they_are(model):
     table("t$c[0-1].csv", "@[kg]", ("$[1]", "~[x]"))
     options = {"clients": 2, "rounds": 2, "quiet": True}
@@ -108,6 +110,7 @@ def test_names_that_look_like_templates_are_used_as_they_are(model):
 
 
 @pytest.mark.parametrize("model", ["mlp", "trees"])
+@pytest.mark.first_rows(1)
 def test_names_in_the_data_are_not_paths_in_the_run(model):
     table("odd.csv", "$run/y", ("$run/no", "$run/yes"))
     options = {"clients": 2, "rounds": 1, "quiet": True}

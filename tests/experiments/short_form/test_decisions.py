@@ -82,12 +82,13 @@ def guess_other_scales(monkeypatch):
 @pytest.mark.parametrize(
     ("source", "upgrade", "options"),
     [
-        (arrays, guess_other_parts, {}),
-        (table, guess_other_parts, {"seed": 3, "alpha": 0.5}),
         (table, guess_other_parts, {"architecture": "hierarchy", "clients": 4}),
         (table, guess_other_scales, {}),
+        (arrays, guess_other_parts, {}),
+        (table, guess_other_parts, {"seed": 3, "alpha": 0.5}),
     ],
 )
+@pytest.mark.first_rows(2)
 def test_a_run_continues_as_if_the_guesses_had_not_changed(source, upgrade, options, monkeypatch):
     whole = train(source(), 4, "whole", **options).result["test_loss"]
     train(source(), 2, **options)
@@ -103,7 +104,8 @@ class Shrinker(torch.nn.Linear):
         return super().forward(sequences.reshape(-1, 1)).square().mean()
 
 
-@pytest.mark.parametrize("lengths", [[3], [2, 3, 4]])
+@pytest.mark.parametrize("lengths", [[2, 3, 4], [3]])
+@pytest.mark.first_rows(1)
 def test_raw_items_without_a_target_stay_raw_with_a_stored_schema(lengths, monkeypatch):
     items = [torch.full((lengths[at % len(lengths)],), at / 60) for at in range(60)]
 
@@ -129,7 +131,8 @@ def test_a_continued_run_still_tells_whether_an_earlier_release_began_it(of_rele
     assert json.loads(DECISIONS.read_text()) == stored
 
 
-@pytest.mark.parametrize("is_validated", [False, True])
+@pytest.mark.parametrize("is_validated", [True, False])
+@pytest.mark.first_rows(1)
 def test_an_experiment_that_runs_again_sees_the_settings_of_its_checkpoints_as_they_are_now(is_validated):
     train(table(), 1)
     options = {"clients": 2, "metric": "loss", "rounds": 2, "checkpoint": "saved", "resume": True}
