@@ -27,8 +27,8 @@ import pandas as pd
 from benchmarks.rows import Row, at_most, report, write
 from roleml import federated
 
-#: the options beyond those for the series
-SETTINGS: dict[str, dict[str, Any]] = {"ett": {}, "cmapss": {}, "skab": {}}
+#: the options beyond those for the series, which the validation loss has chosen
+SETTINGS: dict[str, dict[str, Any]] = {"ett": {}, "cmapss": {}, "skab": {"lr": 1.0}}
 #: the labels for training are at most this many cycles, as is usual for C-MAPSS
 LONGEST_LIFE = 125
 MINUTES_OF_A_YEAR = 365 * 24 * 60

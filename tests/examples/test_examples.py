@@ -159,7 +159,15 @@ def test_the_helper_scripts_still_run_under_their_released_paths(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     runpy.run_path(str(EXAMPLES_FOLDER / "sample_data.py"), run_name="__main__")
-    assert {path.name for path in tmp_path.iterdir()} == {"notes", "patients.csv", "photos", "tickets.csv"}
+    assert {path.name for path in tmp_path.iterdir()} == {
+        "notes",
+        "patients.csv",
+        "photos",
+        "tickets.csv",
+        "meters",
+        "pumps",
+        "new-pumps",
+    }
 
     monkeypatch.setattr(sys, "argv", ["consensus.py", "--rounds", "1", "--output", "plot.png"])
     with pytest.raises(SystemExit) as exit_info:

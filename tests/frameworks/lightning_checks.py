@@ -34,6 +34,7 @@ from tests.frameworks.samples import (
     points,
     train_in_order,
 )
+from tests.frameworks.series_samples import SERIES_TASKS, WINDOW, check_windows
 
 
 def loader(data: Any) -> DataLoader[Any]:
@@ -541,3 +542,26 @@ def test_a_helper_of_the_validation_gets_optimisers_and_leaves_the_training_alon
         assert model.test(list(loader(CLIENTS[0])))["rate"] == pytest.approx(0.1)
         model.train(list(loader(CLIENTS[0])))
     torch.testing.assert_close(model.module.state_dict(), fit(mine.OneCycle(), CLIENTS[0], 2).state_dict())
+
+
+class OfWindows(lightning.LightningModule):
+    def __init__(self, shape: tuple[int, ...]) -> None:
+        super().__init__()
+        torch.manual_seed(0)
+        self.linear = torch.nn.Linear(2 * WINDOW, int(np.prod(shape)))
+        self.shape = shape
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        return self.linear(x.flatten(1)).unflatten(1, self.shape)
+
+    def training_step(self, batch: Any, _: int) -> torch.Tensor:
+        x, y = batch
+        return torch.nn.functional.mse_loss(self(x), y)
+
+    def configure_optimizers(self) -> Any:
+        return torch.optim.SGD(self.parameters(), 0.25)
+
+
+@pytest.mark.parametrize(("options", "shape"), SERIES_TASKS)
+def test_a_module_learns_from_the_windows_of_a_table(options: dict[str, Any], shape: tuple[int, ...]) -> None:
+    check_windows(OfWindows, options, shape)

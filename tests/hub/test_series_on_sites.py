@@ -14,6 +14,7 @@ from roleml import federated
 from roleml.cli.main import main
 from tests.broker.fixtures import vhost_on
 from tests.federated.test_series import readings
+from tests.hub.sites import Sites, commanded, write_tables
 from tests.hub.world import world_on, write
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -50,13 +51,13 @@ def train_in_open_run(world: Any, **options: Any) -> Path:
 
 def delivered_answers(world: Any, site: str, capsys: Any) -> list[dict[str, str]]:
     model = world.folder / f"roleml-{site}/delivered/alice/model"
-    world.until(lambda: f"of alice is in {model}" in world.log(site) or any(model.glob("run-*")))
-    world.until(lambda: "stored on" in world.client().view(2).delivery)
+    world.until(lambda: model.exists() and any(each.is_file() for each in model.iterdir()))
     capsys.readouterr()
     assert main(["predict", str(model), str(world.folder / f"{site}-logs")]) == 0
     return list(csv.DictReader(capsys.readouterr().out.splitlines()))
 
 
+@pytest.mark.long
 def test_a_forecast_in_an_open_run(world: Any, capsys: Any) -> None:
     folder = train_in_open_run(world, target="load", window=12, horizon=3, ignore=["fault"])
     result = json.loads((folder / "run.json").read_text())["result"]
@@ -89,3 +90,13 @@ def test_each_device_measures_its_own_scales_and_threshold(world: Any, capsys: A
         (own,) = federated.load(world.folder / f"roleml-{site}/delivered/alice/model").calibrations.values()
         assert own.scales["load"][0] == pytest.approx(readings(level, seed)["load"][:210].mean())
     assert not list((world.folder / "roleml-hub").rglob("calibration.json"))
+
+
+@pytest.mark.parametrize("reading", [{"window": 3}, {"target": False, "reconstruct": True}])
+def test_a_site_refuses_record_level_dp(reading: dict[str, Any], tmp_path: Path, monkeypatch: Any) -> None:
+    write_tables(tmp_path)
+    study = commanded("record-trainer", "call trainer train", **reading)
+    study["roles"]["client."]["trainer"]["options"] = {"epsilon": 8, "epochs": 1}
+    seen = Sites(tmp_path, monkeypatch, "north", "south", keys=False).run(study, {})
+    assert "record-level DP cannot protect a row" in seen.reasons[0]
+    assert not seen.sent

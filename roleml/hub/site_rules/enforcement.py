@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import islice, permutations
 from pathlib import Path
@@ -48,7 +48,6 @@ def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
 
     `digest` names the run in the ledger.
     """
-    _refuse_false_record_privacy(run)
     checks: dict[str, Callable[[DeviceSettings, Proposal], Iterator[str]]] = {
         "columns": _column_objections,
         "epsilon": lambda *_: islice(_budget_objections(settings, run, digest), 1),
@@ -67,13 +66,12 @@ def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
         raise ValueError(ALSO.join(f"its rule {rule!r} {text}" for text, rule in rule_by_objection.items()))
 
 
-def _refuse_false_record_privacy(run: Proposal) -> None:
-    """Raise ValueError for DP-SGD on samples in which one row has more effect than the noise hides."""
-    for role in (role for role in run.own if is_class(role, "record-trainer")):
+def record_privacy_obstacle(roles: Iterable[Any]) -> str:
+    """Return an objection to DP-SGD on samples in which a row has more effect than the noise hides, or ""."""
+    for role in (role for role in roles if is_class(role, "record-trainer")):
         if any(reading.get("window") or reconstructs(reading) for reading in readings_in(role)):
-            raise ValueError(
-                "record-level DP cannot protect a row in windows or in its own scales; use client-level DP"
-            )
+            return "record-level DP cannot protect a row in windows or in its own scales; use client-level DP"
+    return ""
 
 
 def require_secure_sum(settings: DeviceSettings, run: Proposal) -> None:

@@ -102,7 +102,7 @@ class Perceptron(_BuiltIn):
         defaults: Arguments = {}
         if schema.reconstructs:
             narrowest = min(max(schema.outputs // 3, 1), _WIDEST_BOTTLENECK)
-            defaults = {"hidden": [64, narrowest, 64], "bottleneck": True}
+            defaults = {"hidden": [64, narrowest, 64], "bottleneck": True, "momentum": 0.9}
         if schema.horizon:
             trial.refuse({"scale_target"}, "on mlp, which forecasts in the scale of each window")
             standardised = standardised_columns(trial)
