@@ -25,6 +25,7 @@ from tests.frameworks.samples import (
     points,
     train_in_order,
 )
+from tests.frameworks.series_samples import SERIES_TASKS, WINDOW, check_windows
 
 # Keras's `get_weights` causes this warning on the torch backend.
 pytestmark = pytest.mark.filterwarnings("ignore:__array__ implementation:DeprecationWarning")
@@ -475,3 +476,19 @@ def test_the_advice_on_class_weights_leads_to_the_weights_of_keras(tmp_path: Pat
     expected = with_preprocess_input()
     expected.fit(x, y, batch_size=8, shuffle=False, class_weight=weights, verbose=0)
     assert_same(run.model, expected)
+
+
+@pytest.mark.parametrize(("options", "shape"), SERIES_TASKS)
+def test_a_model_learns_from_the_windows_of_a_table(options: dict[str, Any], shape: tuple[int, ...]) -> None:
+    def make_model(shape: tuple[int, ...]) -> Any:
+        keras.utils.set_random_seed(0)
+        layers = [
+            keras.layers.Flatten(),
+            keras.layers.Dense(int(np.prod(shape))),
+            keras.layers.Reshape(shape),
+        ]
+        model = keras.Sequential([keras.Input((WINDOW, 2)), *layers])
+        model.compile(keras.optimizers.SGD(0.25), "mse")
+        return model
+
+    check_windows(make_model, options, shape)
