@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import shutil
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pandas as pd
 import pytest
 import torch
-from sklearn.linear_model import LogisticRegression, Ridge
+from sklearn.linear_model import LogisticRegression, PoissonRegressor, Ridge
 from torch import nn
 
 from roleml import federated
+from roleml.library.frameworks.torch_modules import Torch
 
 pytestmark = pytest.mark.usefixtures("in_own_folder")
 
@@ -56,6 +59,22 @@ def test_the_model_overrules_the_guess(model: Any, data: Any, options: dict, tol
     assert "since the model" not in capsys.readouterr().out
     assert guessed.classes == expected.classes
     assert guessed.result["test_loss"] == expected.result["test_loss"]
+
+
+def test_the_model_overrules_the_guess_if_it_starts_from_bare_weights() -> None:
+    shutil.copy(train(PoissonRegressor(), (X, CYCLES)).folder / "model.npz", "weights.npz")
+    assert "test_rmse" in train(PoissonRegressor(), (X, CYCLES), start_from="weights.npz").result
+
+
+def test_a_guess_that_fits_needs_one_trial_and_keeps_the_random_numbers() -> None:
+    def network() -> nn.Module:
+        return nn.Sequential(nn.LazyLinear(8), nn.Dropout(), nn.Linear(8, 30))
+
+    with patch.object(Torch, "wrap", autospec=True, side_effect=Torch.wrap) as wrap:
+        guessed = train(network, (X, CYCLES))
+    assert wrap.call_count == 1
+    told = train(network, (X, CYCLES), task="classification")
+    torch.testing.assert_close(guessed.model.state_dict(), told.model.state_dict(), rtol=0, atol=0)
 
 
 def test_the_model_overrules_the_guess_for_raw_batches() -> None:

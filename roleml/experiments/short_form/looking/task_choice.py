@@ -72,7 +72,7 @@ def task_warnings(plan: Plan) -> Iterator[str]:
 def _ambiguous_labels(plan: Plan) -> Array | None:
     """Return the labels if each is one whole number, and the task was guessed from them alone."""
     options = plan.options
-    if options.model is None or options.script or options.start_from is not None or plan.data is None:
+    if options.model is None or options.script or plan.earlier is not None or plan.data is None:
         return None
     data = plan.data
     if data.options.task or data.options.classes or data.options.schema or data.source.classes:
