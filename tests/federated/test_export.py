@@ -129,6 +129,13 @@ def test_the_recipe_applies_the_options_of_a_table(columns: dict, options: dict)
     assert exported_predictions(run, "homes.csv") == pytest.approx(run.predict("homes.csv"), rel=1e-5)
 
 
+@pytest.mark.parametrize("delimiter", [";", "\t"])
+def test_the_recipe_finds_a_delimiter_that_the_run_has_guessed(delimiter: str) -> None:
+    write_homes("homes.csv", {"area": AREAS, "roof": ["flat, green", "tiled"]}, sep=delimiter)
+    run = federated.train(Ridge(), "homes.csv", target="kwh", **SHORT)
+    assert exported_predictions(run, "homes.csv") == pytest.approx(run.predict("homes.csv"), rel=1e-5)
+
+
 def test_the_recipe_reads_other_spellings_as_the_run_does() -> None:
     write_homes("homes.csv", {"zip code": ["1", "2", "3"], "let": ["true", "false"], "area": AREAS})
     write_homes("new.csv", {"AREA": AREAS, "zip_code": ["01", "2.0", "7"], "let": ["Yes", "no"]})
