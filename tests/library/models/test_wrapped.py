@@ -63,6 +63,7 @@ def test_the_loss_of_a_regression_is_real_and_its_gradient_in_units_of_the_devia
         ({"module": dict}, "makes a dict"),
         ({"outputs": 3}, "has 2 outputs, and the data have 3 classes"),
         ({"outputs": 3, "task": "regression"}, "the data have 3 values to predict"),
+        ({"outputs": 1, "task": "regression"}, "have 1 value to predict; give its last layer 1 output,"),
         ({"shape": [4]}, "change the number of its inputs"),
         ({"module": nn.Conv2d(3, 2, 1), "shape": [4, 8, 8]}, "change the options 'size' and 'grey'"),
         ({"module": nn.Conv2d(3, 2, 1), "shape": [8, 8, 3]}, "change the images to the shape"),
@@ -72,7 +73,7 @@ def test_the_loss_of_a_regression_is_real_and_its_gradient_in_units_of_the_devia
         ({"loss": "mes"}, "'loss' is 'mes', which is unknown"),
         ({"optimizer": 1}, "'optimizer' is one object"),
     ],
-    ids=range(11),
+    ids=range(12),
 )
 def test_a_module_that_does_not_fit_is_refused_with_a_remedy(options: Any, error: str) -> None:
     with pytest.raises((TypeError, ValueError), match=error):

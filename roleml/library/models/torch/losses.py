@@ -13,6 +13,7 @@ from roleml.library.models.torch.calls import OwnLoss
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
+from roleml.shared.units import counted
 
 #: the name for the loss that a module computes itself
 OWN_LOSS = "own"
@@ -121,9 +122,9 @@ def default_loss_name(result: Any, task: str, outputs: int, match: str | None) -
         return "binary"
     if model_outputs != outputs and not (task == "multilabel" and result.dim() > 2):
         if task == "classification":
-            what = "classes"
+            what = f"{outputs} classes"
         else:
-            what = "values to predict"
+            what = f"{counted(outputs, 'value')} to predict"
         if task == "classification" and model_outputs > outputs:
             alternative = ", or list all 'classes'"
         elif task == "classification" and model_outputs == 1:
@@ -133,7 +134,7 @@ def default_loss_name(result: Any, task: str, outputs: int, match: str | None) -
         else:
             alternative = ""
         raise ValueError(
-            f"the model has {model_outputs} outputs, and the data have {outputs} {what}; give its last layer "
-            f"{outputs} outputs{alternative}"
+            f"the model has {counted(model_outputs, 'output')}, and the data have {what}; "
+            f"give its last layer {counted(outputs, 'output')}{alternative}"
         )
     return default
