@@ -257,6 +257,35 @@ def test_a_run_that_ended_with_such_a_model_still_ends_and_names_the_right_form(
     assert "KeyError" not in summary
 
 
+class OwnBias(Algorithm):
+    def travelling(self, params):
+        return {"weight": params["weight"]}
+
+
+class DeclaredOwnBias(OwnBias):
+    partial = True
+
+
+class LaterBias(OwnBias):
+    partial = False
+
+
+@pytest.mark.parametrize("algorithm", [OwnBias, DeclaredOwnBias, LaterBias])
+def test_layers_that_stay_at_the_clients_without_a_declaration_get_a_warning(algorithm, caplog):
+    train(algorithm, nn.Linear(6, 3), rounds=1)
+    assert caplog.text.count("travelling leaves out 'bias', so") == (algorithm is OwnBias)
+
+
+class NeverPersonal(Plain):
+    has_personal_model = True
+
+
+@pytest.mark.parametrize("algorithm", [NeverPersonal, Declared])
+def test_a_declared_personal_model_that_is_not_set_gets_a_warning(algorithm):
+    summary = " ".join(str(train(algorithm, rounds=1)).split())
+    assert ("has not set 'self.personal'" in summary) == (algorithm is NeverPersonal)
+
+
 def test_a_declared_personal_model_has_the_refusals_of_ditto():
     x, y = CLIENTS["east"]
     rows = "".join(

@@ -13,6 +13,7 @@ from roleml.experiments.short_form.compiling.description import Description, Met
 from roleml.experiments.short_form.looking.models import build_once, explaining_flattened_columns, trial_of
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
+from roleml.library.algorithms.registry import warn_of_undeclared_layers
 from roleml.library.data.common.options import PARTS
 from roleml.library.data.data import Data
 from roleml.library.models.arrays import is_tensor, named
@@ -51,7 +52,7 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
         algorithm = make_algorithm(method.algorithm)  # a new one, since this trial changes its state
         Algorithm.entries.put(algorithm, Entries.of(model))
         if plan.stored.seed is None:  # a resumed run's algorithm gets its rules from the checkpoint
-            _refuse_sparse_tensors(algorithm.travelling(model.get_params()))
+            _try_travelling(algorithm, model.get_params())
         if method.metric is not None and data is not None and data.size("validation"):
             with explaining_flattened_columns(data):
                 measured = _test_first_batch(plan, stand_in or model, data)
@@ -87,6 +88,14 @@ def _test_first_answers(model: Any, data: Data) -> Any:
         "no row for validation has an answer within the length limit; raise 'max_tokens' in 'model_args'. "
         "In a list of messages, an answer has the role 'assistant'"
     )
+
+
+def _try_travelling(algorithm: Algorithm, params: Any) -> None:
+    """Check the part of a model's parameters that an algorithm sends in round 1."""
+    names = list(named(params))  # `travelling` may change its argument
+    travelling = algorithm.travelling(params)
+    _refuse_sparse_tensors(travelling)
+    warn_of_undeclared_layers(algorithm, names, travelling)
 
 
 def _refuse_sparse_tensors(params: Any) -> None:

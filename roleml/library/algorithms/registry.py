@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from roleml.core.advisories import OptionalSearch
@@ -19,6 +19,7 @@ from roleml.library.algorithms.scaffold import Scaffold
 from roleml.library.declarations import declared, names_in
 from roleml.shared.importing import as_definition, load
 from roleml.shared.suggestions import nearest
+from roleml.shared.units import some_of
 
 logger = logging.getLogger("roleml.algorithms")
 
@@ -139,6 +140,33 @@ def unsaved_attributes(algorithm: Algorithm) -> list[str]:
         for name, (value, length) in attributes.items()
         if name not in initial or initial[name][0] is not value or initial[name][1] != length
     ]
+
+
+@OptionalSearch("the layers that the algorithm leaves out")
+def warn_of_undeclared_layers(algorithm: Algorithm, names: Collection[str], travelling: Any) -> None:
+    """Warn if `travelling` lacks some of a model's `names`, and the algorithm does not set `partial`."""
+    owners = (algorithm, *type(algorithm).__mro__)
+    is_declared = any("partial" in vars(owner) for owner in owners if owner is not Algorithm)
+    if is_declared or not isinstance(travelling, Mapping):
+        return
+    left_out = [repr(name) for name in names if name not in travelling]
+    if left_out:
+        warn_once(
+            logger,
+            f"{type(algorithm).__qualname__}.travelling leaves out {some_of(left_out)}, so the run may test "
+            "and return the server's untrained values. If these are personal layers, declare "
+            "'partial = True'; if later rounds send them, declare 'partial = False'",
+        )
+
+
+def warn_of_unset_personal_model(algorithm: Algorithm) -> None:
+    """Warn if an algorithm that declares a personal model has none after `train`."""
+    if algorithm.personal is None:
+        warn_once(
+            logger,
+            f"{type(algorithm).__qualname__} declares 'has_personal_model', but its 'train' has not set "
+            "'self.personal'; until it does, the shared model stands in for a client's personal one",
+        )
 
 
 def _lacking(cls: type[Algorithm]) -> list[str]:

@@ -25,7 +25,7 @@ from roleml.library.algorithms import (
     saved_state,
 )
 from roleml.library.algorithms.fedprox import mu_of
-from roleml.library.algorithms.registry import is_validated_by_clients
+from roleml.library.algorithms.registry import is_validated_by_clients, warn_of_unset_personal_model
 from roleml.library.data.batching.batches import Batches
 from roleml.library.data.batching.stream_batches import StoredStreamBatches
 from roleml.library.data.generic.counting import Passes, count_samples, shown_pass
@@ -195,6 +195,7 @@ class LocalTrainer:
             returned = train_with_algorithm(algorithm, local, request.state)
         if not had_personal and is_validated_by_clients(algorithm) and algorithm.has_personal_model is True:
             require_personal_form(model, algorithm.personal)
+            warn_of_unset_personal_model(algorithm)
         if not isinstance(returned, (tuple, list)) or len(returned) != 2:
             raise TypeError(
                 f"{type(algorithm).__qualname__}.train must return the weights and a further answer, as "
