@@ -6,8 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-
 from roleml.core.actor import rng_state
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.series.window_source import WindowSource
@@ -83,7 +81,7 @@ class SeriesFiles:
             if self._is_partial and client not in self._personal_clients:
                 continue
             tested = data.indices("test", number)
-            for series in np.unique(source.series[tested]).tolist():
+            for series in sorted(set(source.series[tested].tolist())):
                 if series in shown or len(shown) == _MOST_SERIES:
                     continue
                 shown.add(series)
@@ -104,7 +102,7 @@ class SeriesFiles:
         with on_device(self._model):
             forecasts = as_array(self._model.scores(x)).reshape(-1, len(schema.target))
         truths = data.labels(ends).reshape(forecasts.shape)
-        rows = (ends[:, None] - ends[0] + np.arange(1, schema.horizon + 1)).ravel().tolist()
+        rows = [end + step for end in (ends - ends[0]).tolist() for step in range(1, schema.horizon + 1)]
         return [
             ForecastExample(
                 series, name, schema.horizon, rows, truths[:, at].tolist(), forecasts[:, at].tolist()
@@ -115,10 +113,10 @@ class SeriesFiles:
 
 def _latest_without_overlap(ends: Array, horizon: int) -> Array:
     """Return the latest of these windows whose forecasts do not overlap, in the order of time."""
-    chosen = [ends[-1]]
-    while len(chosen) < max(2, _PLOTTED_ROWS // horizon) and chosen[-1] - horizon >= ends[0]:
-        chosen.append(ends[np.searchsorted(ends, chosen[-1] - horizon, side="right") - 1])
-    return np.array(chosen[::-1])
+    chosen = [len(ends) - 1]
+    while len(chosen) < max(2, _PLOTTED_ROWS // horizon) and ends[chosen[-1]] - horizon >= ends[0]:
+        chosen.append(int(ends.searchsorted(ends[chosen[-1]] - horizon, side="right")) - 1)
+    return ends[chosen[::-1]]
 
 
 def _threshold_lines(calibrations: dict[str, Calibration]) -> list[Line]:
