@@ -138,6 +138,8 @@ def test_a_model_gets_the_sizes_and_the_task_of_the_data() -> None:
 def predictor(task: str, classes: str) -> Predictor:
     """Return a predictor whose samples are their own scores, in batches of two."""
     schema = SimpleNamespace(task=task, classes=list(classes), outputs=max(len(classes), 1), shape=(2,))
+    schema.window = 0
+    schema.reconstructs = False
     preparation = SimpleNamespace(
         schema=schema, blocks=lambda x, _: [np.array(x)], options=SimpleNamespace(batch_size=2, raw=None)
     )
