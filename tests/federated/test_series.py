@@ -116,6 +116,18 @@ def test_predict_names_the_row_series_and_time(
     assert "the latest rows of a series follow a gap" in caplog.text
 
 
+def test_a_stored_model_keeps_clients_apart_and_ignores_the_same_dates(tables: dict) -> None:
+    both = pd.concat(table.assign(site=name) for name, table in tables.items())
+    both["time"] = both["time"].dt.normalize()
+    both.to_csv("both.csv", index=False)
+    run = federated.train("mlp", "both.csv", by="site", **{**FORECAST, "ignore": ["fault", "time"]})
+    for model in (run, federated.load(run)):
+        assert [answer["row"] for answer in model.predict(both.tail(13).drop(columns="site"))] == [11, 12]
+        with pytest.raises(ValueError, match="needs 12 rows of one series without a gap, and the most are 8"):
+            model.predict(both[ROWS - 8 : ROWS + 8])
+    assert "tested on  572 samples" in str(federated.evaluate(run, "both.csv", by="site", quiet=True))
+
+
 class Recurrent(nn.Module):
     def __init__(self, columns: int, outputs: int, horizon: int = 0) -> None:
         super().__init__()

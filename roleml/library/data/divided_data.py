@@ -335,7 +335,8 @@ class Data:
         self.require_division()
         schema = self.schema
         if self.options.schema and len(schema.target_mean) == 1 and self.size():  # its mean is of other data
-            schema = replace(schema, target_mean=[float(self.targets.y[self.indices()].mean(dtype=float))])
+            y = self.labels(self.indices()) if schema.horizon else self.targets.y[self.indices()]
+            schema = replace(schema, target_mean=[float(y.mean(dtype=float))])
         notes = [*self.source.notes[:10], *self.targets.notes]
         notes += self.source.loading_notes(schema, self.parts.indices("train"), self.options)
         notes += [*self.batch_notes, *self.leaks, *self.loader_notes]

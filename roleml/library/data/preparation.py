@@ -17,7 +17,7 @@ from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.source import Source
-from roleml.library.data.common.strings import some
+from roleml.library.data.common.strings import key_of, some
 from roleml.library.data.reader_choice import open_source, read_for_prediction
 from roleml.library.data.series.window_source import WindowSource
 from roleml.library.data.tables.far_values import column_scales
@@ -196,6 +196,8 @@ class Preparation:
                 raise
             # the rows of one client need no column that names it
             source = open_source(samples, replace(options, by=None), loads_as_released=True)
+            if _has_column(source, options.by):  # windows would span clients
+                raise
         if not isinstance(source, TableSource) or source.noun not in ("rows", "windows"):
             raise ValueError(f"the model was trained on a table; pass rows with {self._columns_text}")
         error = source.inputs_error("the table")
@@ -231,6 +233,12 @@ class Preparation:
     def _shape_text(self) -> str:
         """The expected input shape for error messages, such as "(samples, 3, 32, 32)"."""
         return f"({', '.join(['samples', *map(str, self.schema.shape)])})"
+
+
+def _has_column(source: Source, name: Any) -> bool:
+    """Return True if a file of a table has this column, even if it was not read."""
+    grids = source.table.grids if isinstance(source, TableSource) else []
+    return any(key_of(name) in map(key_of, grid.names) for grid in grids)
 
 
 def _is_matrix(samples: Any) -> bool:

@@ -176,7 +176,18 @@ class SeriesData(Data):
     # The clients' own scales
 
     def _number_owners(self) -> Array:
-        """Return each sample's client. The clients that are held out follow those that train."""
+        """Return each sample's client. The clients that are held out follow those that train.
+
+        Raises:
+            ValueError: the data name several clients, but not for all held-out samples.
+        """
+        if self.parts.natural and len(self.clients) > 1:
+            for part in ("validation", "test"):
+                if not all(self.source.owners[self.parts.indices(part)]):
+                    raise ValueError(
+                        f"each client has its own scales, but some rows of the {part} set have no client; "
+                        "pass a file for each client, or name a column as 'by'"
+                    )
         owners = np.zeros(len(self.source.parts), np.int32)
         for number in range(len(self.clients)):
             owners[self.parts.indices("all", number)] = number

@@ -131,6 +131,8 @@ def stored_data_options(given: Mapping[str, Any]) -> Config:
         options["reconstruct"] = True
         telling_apart.append("by")
     options |= {key: given[key] for key in telling_apart if isinstance(given.get(key), str | bool)}
+    if given.get("window") and given.get("ignore") and not given.get("time_column"):
+        options["ignore"] = given["ignore"]  # else a column of dates among these would order new rows
     if isinstance(options.get("transforms"), Mapping):
         options["transforms"] = options["transforms"].get("test")
     return dict(as_plain(options))

@@ -142,6 +142,45 @@ def test_the_time_orders_the_rows_and_is_an_input_only_if_listed(
     assert loads(data, "train")[0] == [0, 1, 2, 3]
 
 
+@pytest.mark.parametrize("options", [FORECAST, {"target": False, "window": 4}])
+def test_the_index_of_a_frame_has_the_series_and_the_times(options: dict[str, Any]) -> None:
+    table = counting(meter=np.repeat(["a", "b"], 50), day=np.tile(pd.date_range("2026", periods=50), 2))
+    shuffled = table.sample(frac=1, random_state=0)
+    indexed = read(shuffled.set_index(["meter", "day"]), series="meter", **options)
+    np.testing.assert_array_equal(indexed.arrays()[0], read(shuffled, series="meter", **options).arrays()[0])
+
+
+def test_an_ignored_date_does_not_order_the_rows_under_a_schema() -> None:
+    table = counting(day=pd.date_range("2026", periods=100)[::-1])
+    options = {**FORECAST, "ignore": ["day"]}
+    schema = read(table, **options).schema.to_dict()
+    assert loads(read(table, schema=schema, **options), "train")[0] == [0, 1, 2, 3]
+
+
+def test_the_summary_has_the_mean_of_a_forecast_target_under_a_schema() -> None:
+    options = {**FORECAST, "horizon": 1}
+    data = read(counting(), schema=read(counting(), **options).schema.to_dict(), **options)
+    assert dict(data.describe())["target"] == f"load, mean {np.mean(range(4, 70))}"
+
+
+def test_a_test_file_without_clients_is_dealt_in_stretches() -> None:
+    data = read({"north": counting(), "south": counting()}, test=counting(25), **FORECAST)
+    firsts = [[window[0] for window in loads(data, "test", client)] for client in data.clients]
+    assert firsts == [list(range(10)), list(range(10, 20))]
+
+
+@pytest.mark.parametrize("options", [{"window": 3}, {"reconstruct": True}])
+def test_no_test_row_gets_the_scales_of_another_client(options: dict[str, Any]) -> None:
+    for part in ("train", "test"):
+        Path(part).mkdir()
+        for name, factor in (("north", 1), ("south", 1000)):
+            (factor * counting()).to_csv(f"{part}/{name}.csv", index=False)
+    data = read("train", test="test", target=False, **options)
+    assert max(abs(data.arrays("test", client)[0]).max() for client in data.clients) < 3
+    with pytest.raises(ValueError, match="some rows of the test set have no client"):
+        read("train", test=counting(), target=False, **options)
+
+
 def test_groups_are_held_out_whole_and_no_window_spans_two() -> None:
     data = read(counting(200, engine=np.arange(200) // 10), group="engine", clients=3, **FORECAST)
     engines = {}

@@ -71,6 +71,7 @@ class Parts:
             held_out_warning: the advice for too many `clients`, if some owners may be test data.
             expected: the names of further clients, which may have no usable samples.
             is_split: True if `given` has the final splits, so that even an empty one gets no samples.
+                Held-out samples without a client are then dealt in contiguous stretches.
         """
         self._strata = strata
         self._options = options
@@ -130,6 +131,8 @@ class Parts:
                 shares = self._divide_among_clients(part, division_of(options))
             elif part == "train" or (owner[indices] >= 0).any():
                 shares = _indices_by_group(owner[indices], len(self.clients))
+            elif is_split:
+                shares = np.array_split(np.arange(len(indices)), len(self.clients))
             else:
                 shares = self._divide_among_clients(part, None)
             self._shares[part] = [indices[share] for share in shares]

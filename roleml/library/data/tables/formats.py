@@ -260,7 +260,8 @@ def _columns_in_options(options: ReadOptions) -> list[Any]:
     """Return the column names in options such as `target`, `by` and `columns`, and in the schema."""
     schema = options.schema or {}
     values = (options.target, options.by, options.group, options.time_column, options.columns, options.text)
-    named = [name for each in (*values, options.files, schema.get("target")) for name in listed(each)]
+    further = (options.files, options.series, options.anomalies, schema.get("target"))
+    named = [name for each in (*values, *further) for name in listed(each)]
     return [*named, *(each["name"] for each in schema.get("inputs", ()))]
 
 
@@ -268,7 +269,8 @@ def _read_frame(table: Any, options: ReadOptions) -> Grid:
     """Return the names and cells of a dict of columns, or a table of pandas, polars, Arrow or
     Hugging Face.
     """
-    frame = with_index(table, _columns_in_options(options), dates=options.target is not False)  # for `leaks`
+    needs_dates = options.target is not False or bool(options.window)  # for `leaks`, or to order a series
+    frame = with_index(table, _columns_in_options(options), dates=needs_dates)
     is_dict = isinstance(frame, Mapping)
     names = columns_of(frame)
     if is_dict:

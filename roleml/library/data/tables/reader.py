@@ -134,7 +134,9 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     may_be_time: list[str] = []
     if chosen_inputs and (target or options.target is False):
         if options.window and not time:  # only their cells tell which column has the dates
-            may_be_time = _without(names, [*chosen_inputs, *target, *splits, *ignored])
+            ignored_keys = set(map(key_of, to_ignore))  # with a schema, `ignored` is empty
+            unnamed = _without(names, [*chosen_inputs, *target, *splits])
+            may_be_time = [name for name in unnamed if key_of(name) not in ignored_keys]
         ignored += _without(names, chosen_inputs + splits + may_be_time)
     unread = set(ignored) - {*by, *target, *group, *time, *series, *marks}
     # The search for leaks needs identifiers that repeat, even if the model does not get them.
