@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import re
 from collections import OrderedDict
 
@@ -15,6 +16,7 @@ from roleml.experiments.short_form.choices import methods
 from roleml.library.algorithms import ALGORITHMS, Algorithm
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.federated import FLCoordinator
+from roleml.library.rounds.clients.participation import UnreachableQuorumError
 from roleml.library.rounds.results.stopping import Goal
 from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.runs.reading.reader import Reader
@@ -135,6 +137,25 @@ def test_a_killed_run_returns_the_models_of_the_named_rounds(algorithm):
         assert run.result["round"] == 0
         assert_equal_clients(run, stopped)
         assert run.result["clients.test_loss"] == stopped.result["clients.test_loss"]
+
+
+def test_the_layers_of_an_abandoned_round_do_not_join_the_weights_of_the_round_before(monkeypatch):
+    train_round = FLCoordinator._train_with_meter
+
+    def abandon_the_second_round(role, *arguments):
+        before = copy.deepcopy(role.model().get_params())
+        this = train_round(role, *arguments)
+        if this.shown == 1:
+            return this
+        role.model().set_params(before)
+        raise UnreachableQuorumError("too few of the clients' updates have arrived")
+
+    monkeypatch.setattr(FLCoordinator, "_train_with_meter", abandon_the_second_round)
+    run = train(FEDPER, ROUNDS)
+    assert run.result["round"] == 0
+    stopped = stopped_at(FEDPER, 1)
+    assert_equal_clients(run, stopped)
+    assert run.result["clients.test_loss"] == stopped.result["clients.test_loss"]
 
 
 @pytest.mark.slow

@@ -150,10 +150,13 @@ class WithPersonalLayers(WithPersonalModels):
 
     def finish(self, progress: Progress, test: Callable[[], dict[str, Any]]) -> dict[str, Any]:
         best = progress.best
-        last_round = progress.rounds_done - 1
-        if best is None or best.round == last_round:
+        if best is None:
             return super().finish(progress, test)
         lacking = self._clients_without_layers(progress, best)
+        if best.round == progress.rounds_done - 1:
+            if lacking == []:  # the clients' current layers may be those of an abandoned round
+                self._tested_label = self._kept_label(best)
+            return super().finish(progress, test)
         tested = self._finish_with_kept_layers(progress, best, test) if lacking == [] else None
         if tested is None:
             tested = test()
@@ -169,6 +172,10 @@ class WithPersonalLayers(WithPersonalModels):
         """Return the names of the entries that the server sends with a round's parameters."""
         return list(named(self._run.aggregation.sent(candidate.params)))
 
+    def _kept_label(self, candidate: Best) -> str:
+        assert self._kept is not None
+        return str(self._kept[candidate.round]["label"])
+
     def _clients_without_layers(self, progress: Progress, best: Best) -> list[str] | None:
         """Return the actors that would test, and lack the best round's layers. None if all lack them."""
         kept = (self._kept or {}).get(best.round)
@@ -180,9 +187,8 @@ class WithPersonalLayers(WithPersonalModels):
         self, progress: Progress, best: Best, test: Callable[[], dict[str, Any]]
     ) -> dict[str, Any] | None:
         """Test and store the best round's models. Return None if a subclass's test ignores their layers."""
-        assert self._kept is not None
         last_params = copy_to_disk(self._run.model().get_params())
-        self._tested_label = self._kept[best.round]["label"]
+        self._tested_label = self._kept_label(best)
         tested = self._shared.finish(progress, test)
         if tested and not self._is_label_sent:
             self._tested_label = None
