@@ -13,8 +13,11 @@ from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.models.entries import Entries
 
 
-def require_personal_form(model: Any, personal: Any) -> None:
-    """Raise TypeError if an algorithm's `personal` is clearly not a state of this model."""
+def require_personal_form(model: Any, personal: Any, needed_keys: Collection[Any] = ()) -> None:
+    """Raise TypeError if an algorithm's `personal` is clearly not a state of this model.
+
+    A state may lack some of the model's entries, but none of the `needed_keys`.
+    """
     if personal is None:
         return
     if isinstance(model, Stateful):
@@ -24,9 +27,11 @@ def require_personal_form(model: Any, personal: Any) -> None:
     if not isinstance(expected, Mapping):
         return
     if not isinstance(personal, Mapping):
-        found = f"is a {type(personal).__name__}"
+        found = f"has the type {type(personal).__name__}"
     elif personal.keys().isdisjoint(expected):
         found = f"lacks the entry {next(iter(expected), '')!r}"
+    elif lacking := [key for key in expected if key in needed_keys and key not in personal]:
+        found = f"lacks the entry {lacking[0]!r}"
     else:
         return
     raise TypeError(
@@ -40,8 +45,8 @@ def explaining_personal_form(model: Any, get_personal: Callable[[], Any]) -> Ite
     """If a block fails to read a `personal` that has the wrong form, raise an error with the right one."""
     try:
         yield
-    except (KeyError, TypeError):
-        require_personal_form(model, get_personal())
+    except (LookupError, TypeError, AttributeError) as error:
+        require_personal_form(model, get_personal(), error.args if isinstance(error, KeyError) else ())
         raise
 
 
