@@ -4,9 +4,9 @@ A site checks a run before it imports anything, and runs before 1.2.0 have recor
 code asks the algorithm itself.
 """
 
-#: the algorithms that declare `partial`
 from __future__ import annotations
 
+#: the algorithms that declare `partial`
 WITH_PERSONAL_LAYERS = ("fedbn",)
 #: the algorithms that declare `partial` or `has_personal_model`
 WITH_PERSONAL_MODELS = (*WITH_PERSONAL_LAYERS, "ditto")

@@ -1,11 +1,14 @@
 """The kinds of result, and which run has which. `ResultChoice` is their interface.
 
-- `LastRound`: without a `metric`, a run returns the weights of its last round.
+- `LastRound`: without a `metric`, a run returns the weights of its last round. `federated.train` sets
+  a `metric` by default, unless the run has no validation data.
 - `BestRound`: with a `metric`, it returns those of the round with the best value.
 - `ConvergedFit`: a solver's rounds approach the fit on all rows, so the last one wins, whatever the metric.
+  `EstimatorFit`, for scikit-learn's other estimators, chooses like `BestRound` or `LastRound`.
 - `WithPersonalLayers`: each client completes the shared weights with its own layers of the same round.
   That is the best round, or the last one if a client of the final test lacks the best round's layers.
 - `WithPersonalModels`: the shared weights are chosen as above, and each client has a model beside them.
+  That model is of the last round, or of the best one if the clients choose it and have no final test.
   `WithUndeclaredModels` does the same if the clients say that they have such models.
 """
 
