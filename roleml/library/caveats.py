@@ -155,8 +155,9 @@ _TEXTS = {
         "the rule 'min_count' of {sites} leaves out the rows of rare classes, so the scores may lack rows"
     ),
     CaveatKind.WORSE_THAN_BASELINE: (
-        "the model scores clearly worse than a constant prediction. Unless it favours a rare class on "
-        "purpose, check the scales of its inputs and target, its loss, its learning rate, and any noise"
+        "the model scores clearly worse than a trivial baseline, such as a constant prediction. Unless it "
+        "favours a rare class on purpose, check the scales of its inputs and target, its loss, its learning "
+        "rate, and any noise"
     ),
     CaveatKind.CLASSES_NOT_TESTED: (
         "the scores count no samples of {names}, so they do not tell whether the model recognises any"

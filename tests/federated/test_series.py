@@ -128,6 +128,26 @@ def test_a_stored_model_keeps_clients_apart_and_ignores_the_same_dates(tables: d
     assert "tested on  572 samples" in str(federated.evaluate(run, "both.csv", by="site", quiet=True))
 
 
+@pytest.mark.parametrize("options", [FORECAST, DETECTION, {**DETECTION, "window": None}])
+def test_evaluate_keeps_the_clients_of_the_training_apart(options: dict[str, Any], tables: dict) -> None:
+    options = {name: value for name, value in options.items() if value is not None}
+    both = pd.concat(table.assign(site=name) for name, table in tables.items())
+    run = federated.train("mlp", both, by="site", **options)
+
+    def loss_on(data: Any, **others: Any) -> float:
+        return federated.evaluate(run, data, quiet=True, **others).result["test_loss"]
+
+    alone = [loss_on(table) for table in tables.values()]
+    assert loss_on(both) == pytest.approx(np.mean(alone), rel=1e-4)
+    assert loss_on(both, clients=2) == pytest.approx(np.mean(alone), rel=1e-4)
+
+
+def test_the_mean_model_of_peers_asks_for_a_client() -> None:
+    run = federated.train("mlp", "meters", architecture="gossip", **DETECTION)
+    with pytest.raises(ValueError, match=r"own scales and threshold.*run\.for_client\(NAME\)"):
+        run.predict("meters/north.csv")
+
+
 class Recurrent(nn.Module):
     def __init__(self, columns: int, outputs: int, horizon: int = 0) -> None:
         super().__init__()
@@ -271,6 +291,10 @@ def test_a_model_learns_to_reconstruct_a_table_without_labels(
     model: Any, options: dict, tables: dict
 ) -> None:
     table = tables["north"].drop(columns="fault")
+    if isinstance(model, nn.Module):  # so small a module needs a good start, and its own is random
+        random = torch.Generator().manual_seed(0)
+        for weights in model.parameters():
+            nn.init.uniform_(weights, 0, 0.5, generator=random)
     run = federated.train(model, table[:260], target=False, clients=2, rounds=12, quiet=True, **options)
     assert run.result["test_loss"] < 0.3
     scores = federated.load(run, model).scores(table)

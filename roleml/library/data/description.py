@@ -64,6 +64,8 @@ def _describe_task(schema: Schema) -> str:
         if count > 1:
             return f" with any of {count:,} labels {classes}"
         return " with one label that is present or absent"
+    if schema.reconstructs:
+        return " to reconstruct"
     if schema.task == "regression":
         if schema.outputs == 1:
             return " with a number to predict"

@@ -196,7 +196,7 @@ class Preparation:
                 raise
             # the rows of one client need no column that names it
             source = open_source(samples, replace(options, by=None), loads_as_released=True)
-            if _has_column(source, options.by):  # windows would span clients
+            if has_column(source, options.by):  # windows would span clients
                 raise
         if not isinstance(source, TableSource) or source.noun not in ("rows", "windows"):
             raise ValueError(f"the model was trained on a table; pass rows with {self._columns_text}")
@@ -235,7 +235,7 @@ class Preparation:
         return f"({', '.join(['samples', *map(str, self.schema.shape)])})"
 
 
-def _has_column(source: Source, name: Any) -> bool:
+def has_column(source: Source, name: Any) -> bool:
     """Return True if a file of a table has this column, even if it was not read."""
     grids = source.table.grids if isinstance(source, TableSource) else []
     return any(key_of(name) in map(key_of, grid.names) for grid in grids)

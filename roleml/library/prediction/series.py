@@ -18,6 +18,7 @@ from roleml.library.data.series.window_source import WindowSource, places_in_fil
 from roleml.library.prediction.calibration import OWN, Calibration
 
 _EPOCH = datetime.fromisoformat("1970-01-01")
+_NAME_CLIENT = "run.for_client(NAME), federated.load(..., client=NAME) or --client NAME"
 _MEASURE_OWN = "pass rows of its normal operation as federated.load(..., reference=...) or --reference"
 
 
@@ -70,7 +71,10 @@ class NewSeries:
         """Return each sample's place among the `clients`. The rows name their client, or their file does."""
         source = self._source
         if not clients:
-            raise ValueError(f"the model needs a device's own scales and threshold; {_MEASURE_OWN}")
+            raise ValueError(
+                f"the model needs a device's own scales and threshold; {_MEASURE_OWN}. For a simulated "
+                f"client, name it, as in {_NAME_CLIENT}"
+            )
         if len(clients) == 1 or OWN in clients:
             return np.full(len(source.parts), clients.index(OWN) if OWN in clients else 0)
         numbers = {name: number for number, name in enumerate(clients)}
@@ -81,8 +85,7 @@ class NewSeries:
         if (owners[self._indices] < 0).any():
             raise ValueError(
                 f"each client has its own scales and threshold; name one of {some(clients)}, as in "
-                "run.for_client(NAME), federated.load(..., client=NAME) or --client NAME. For another "
-                f"device, {_MEASURE_OWN}"
+                f"{_NAME_CLIENT}. For another device, {_MEASURE_OWN}"
             )
         return owners
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tracemalloc
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -247,6 +248,30 @@ def test_options_that_cannot_work_are_rejected(options: dict[str, Any], message:
     table = counting(twice=np.arange(100) // 2, state=["good", "bad"] * 50)
     with pytest.raises(ValueError, match=message):
         read(table, **{**FORECAST, **options})
+
+
+@pytest.mark.parametrize(
+    ("columns", "options", "advice"),
+    [
+        ({"timestamp": 1_700_000_000 + 60 * np.arange(100)}, {}, ["time_column: timestamp"]),
+        ({"timestamp": 1_700_000_000 + 60 * np.arange(100)}, {"time_column": "timestamp"}, []),
+        ({"unit": np.arange(100) // 50}, {}, ["series: unit"]),
+        ({"machine": ["a", "b"] * 50}, {}, ["series: machine"]),
+        ({"unit": np.arange(100) // 50}, {"series": "unit"}, []),
+        ({"unit": np.arange(100) // 50}, {"series": "unit", "columns": ["unit"]}, []),
+        ({"unit": np.arange(100) // 50, "hall": ["a"] * 50 + ["b"] * 50}, {"by": "hall"}, []),
+    ],
+)
+def test_a_note_names_an_input_that_seems_to_be_the_time_or_the_series(
+    columns: dict[str, Any], options: dict[str, Any], advice: list[str]
+) -> None:
+    lines = read(counting(**columns), **FORECAST, **options).describe()
+    notes = " ".join(text for label, text in lines if label == "note")
+    assert re.findall(r"write '((?:time_column|series): \w+)'", notes) == advice
+
+
+def test_the_summary_of_a_reconstruction_says_so() -> None:
+    assert "windows to reconstruct:" in read(counting(), target=False, window=4).describe()[0][1]
 
 
 def test_windows_need_a_table() -> None:

@@ -89,7 +89,7 @@ class StoredModel:
             refuse_own_transforms(options.get("transforms"))
         if self.schema.get("reconstructs"):
             options["target"] = False
-        options.pop("by", None)  # it only tells the series of new rows apart
+        options.pop("by", None)  # other data may lack its column
         return options | self.read_arguments("target", "ignore_index")  # a predictor needs no labels
 
     def read_arguments(self, *names: str) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from roleml.experiments.short_form.compiling.testing import SAVED_TREES
 from roleml.experiments.short_form.earlier.stored_model import StoredModel
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.common.schema import Schema
+from roleml.library.data.preparation import has_column
 from roleml.library.frameworks.stored_code import MissingCodeError
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.prediction.saved import model_element, predictor_of
@@ -41,7 +42,26 @@ def with_stored_preprocessing(plan: Plan) -> Plan:
         options["test"] = 0
     if not stored.is_trees:
         options["schema"] = stored.schema
-    return plan.assuming(**options)
+    return _with_clients_of_training(plan.assuming(**options), stored)
+
+
+def _with_clients_of_training(plan: Plan, stored: StoredModel) -> Plan:
+    """Divide the rows by the run's column of `by` if they have it, as `predict` does.
+
+    Only a model of windows or of reconstruction stores that column. Without it, windows would span clients,
+    and their scales would be pooled.
+    """
+    by = stored.description["options"].get("by")
+    if not isinstance(by, str) or "by" in plan.given or by == plan.assumed.get("group"):
+        return plan
+    divided = plan.assuming(by=by)
+    try:
+        return plan if divided.data is None else divided
+    except ValueError:  # the rows of one client need no column that names it
+        assert plan.data is not None
+        if has_column(plan.data.source, by):
+            raise
+        return plan
 
 
 def decide_test(plan: Plan, decisions: Decisions) -> Decisions:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import fields
 
 import numpy as np
@@ -13,7 +14,7 @@ from roleml.library.data.common.strings import some
 from roleml.library.data.series import timeline
 from roleml.library.data.series.window_source import WindowSource, places_in_files
 from roleml.library.data.splits.holdout import NO_GROUP, group_keys
-from roleml.library.data.tables.group_columns import groups_in, only_date_column
+from roleml.library.data.tables.group_columns import groups_in, is_group_name, is_time_name, only_date_column
 from roleml.library.data.tables.table_source import TableSource
 from roleml.library.floors import floors, warn_owner
 from roleml.shared.errors import option_error
@@ -24,7 +25,9 @@ def require_table(source: Source, option: str) -> TableSource:
     """Return a source that has the rows of a table. Raise ValueError, which names `option`, for others."""
     if not isinstance(source, TableSource) or source.noun != "rows":
         raise option_error(
-            option, f"needs a table of numbers and categories, and the data are {source.noun}; remove it"
+            option,
+            f"needs a table of numbers and categories, and the data are {source.noun}; pass a file or a "
+            "DataFrame with named columns, or remove it",
         )
     return source
 
@@ -60,6 +63,8 @@ def cut_windows(source: Source, options: DataOptions) -> WindowSource:
     if options.group is None:
         windows.groups = timeline.independent_blocks(windows.series, windows.parts, options.window + horizon)
     windows.summary = _summarise(windows, options, steps)
+    if not options.schema:
+        windows.notes = [*_notes_on_unnamed_columns(windows), *windows.notes]
     return windows
 
 
@@ -153,7 +158,8 @@ def _check_repeated_times(windows: WindowSource, is_repeat: Array) -> None:
     if 2 * np.count_nonzero(shares_time) > len(is_repeat):
         raise ValueError(
             f"most times in the column {name!r} occur more than once, so the rows are of several series; "
-            "name the column that tells them apart as 'series', or write 'series: file'"
+            "name the column that tells them apart as 'series', or write 'series: file'. If the time of day "
+            "has a column of its own, join it to the date"
         )
     if is_repeat.any():
         windows.warnings.append(
@@ -223,6 +229,33 @@ def _warn_of_short_series(windows: WindowSource, options: DataOptions) -> None:
         warn_owner(warning)
     else:
         windows.warnings.append(warning)
+
+
+def _notes_on_unnamed_columns(windows: WindowSource) -> Iterator[str]:
+    """Yield a note for each input that seems to be the rows' time or series, although no option says so."""
+    for name in windows.inputs:
+        column = windows.table.columns[name]
+        if name in (*windows.target, *windows.naming_columns) or column.kind == "vector":
+            continue
+        if windows.time_column is None and column.kind == "number" and is_time_name(name):
+            yield (
+                f"the column {name!r} is an input, and the rows keep their written order; if it is their "
+                f"time, write 'time_column: {name}' to sort them and to find gaps"
+            )
+        elif is_group_name(name) and _changes_within_series(windows, column.at):
+            yield (
+                f"windows span rows with different values of {name!r}; if each value is a series, write "
+                f"'series: {name}', or 'group: {name}' to test on unseen ones"
+            )
+
+
+def _changes_within_series(windows: WindowSource, place: int) -> bool:
+    """Return True if the table's column at `place` changes within a series, and its values repeat."""
+    values = windows.table.rows[windows.order, place]
+    is_known = ~np.isnan(values)
+    values = values[is_known]
+    changes = (np.diff(values) != 0) & (np.diff(windows.series[is_known]) == 0)
+    return bool(changes.any()) and 2 * len(np.unique(values)) <= len(values)
 
 
 def _summarise(windows: WindowSource, options: DataOptions, steps: timeline.Steps) -> str:

@@ -22,6 +22,7 @@ _ENTITY = re.compile(
     r"( ?(id|no|nr|num|number|code|key|name))?"
 )
 _EQUIPMENT = re.compile(r"(unit|engine|turbine|vehicle|asset)( ?(id|no|nr|num|number|code|key|name))?")
+_TIME = re.compile(r"(unix |epoch )?(ts|time|time ?stamp|date ?time|date|epoch|cycle|step)( (s|ms|us|ns))?")
 #: the distinct values that an identifier needs if its name suggests one, such as `patient_id`
 MIN_DISTINCT_IF_NAMED = 10
 #: the distinct values that an identifier with any other name needs
@@ -42,6 +43,11 @@ def is_identifier_name(name: str) -> bool:
 def is_group_name(name: str) -> bool:
     """Tell whether a column is named like an identifier, or like equipment, which no site withholds."""
     return is_identifier_name(name) or bool(_EQUIPMENT.fullmatch(_as_words(name)))
+
+
+def is_time_name(name: str) -> bool:
+    """Tell whether a column is named like the time of its rows, such as `timestamp`, `time_ms` or `cycle`."""
+    return bool(_TIME.fullmatch(_as_words(name)))
 
 
 def _as_words(name: str) -> str:
