@@ -137,7 +137,12 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ),
     ("has_personal_model", {**LINEAR, "algorithm": "released_star.Declared"}),
     ("windows", {"window": 3}),
+    ("windows", {"data": "s.csv", "target": "a", "window": 3, "horizon": 2, "stride": 2, "series": "file"}),
     ("learning without labels", {"target": False}),
+    (
+        "learning without labels",
+        {"data": "s.csv", "target": False, "reconstruct": True, "anomalies": "odd", "anomaly_quantile": 0.9},
+    ),
     ("deliver_as", {"fleet": {"deliver_as": "wear"}}),
     ("open runs", {"per_round": 2, "fleet": {"open": True}}),
 ]
@@ -156,6 +161,7 @@ UNRELEASED: set[str] = {
 def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("t.csv").write_text("a,label\n" + "".join(f"{n % 7},{'xy'[n % 2]}\n" for n in range(60)))
+    Path("s.csv").write_text("a,odd\n" + "".join(f"{n % 7 / 2},{n % 2}\n" for n in range(200)))
     np.savez("w.npz", x=np.arange(360.0).reshape(60, 2, 3), y=np.arange(60) % 2, unit=np.arange(60) // 3)
     Path("released_star.py").write_text(OWN_ARCHITECTURE)
     Path("released_readers.py").write_text(READERS)
