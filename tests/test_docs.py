@@ -144,6 +144,7 @@ OF_OTHERS = {
     "flatten",
     "rand",
     "read_csv",
+    "reshape",
     "requires_grad_",
     "today",
 }

@@ -121,11 +121,13 @@ class Terminal:
 
 def copy_repository(folder: Path) -> Path:
     """Copy the repository without its results and caches into a new folder, and return that folder."""
-    leave = shutil.ignore_patterns(
-        ".*", "__pycache__", "runs", "results", "_build", "*.egg-info", "node_modules"
+    caches = (".*", "__pycache__")
+    others = ("runs", "results", "_build", "*.egg-info", "node_modules")
+    shutil.copytree(ROOT, folder, ignore=shutil.ignore_patterns(*caches, *others))
+    # The package has source folders with the names `runs` and `results`.
+    shutil.copytree(
+        ROOT / "roleml", folder / "roleml", ignore=shutil.ignore_patterns(*caches), dirs_exist_ok=True
     )
-    shutil.copytree(ROOT, folder, ignore=leave)
-    shutil.copytree(ROOT / "roleml/runs", folder / "roleml/runs", ignore=leave)  # a package, not results
     return folder
 
 
