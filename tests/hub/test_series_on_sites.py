@@ -32,6 +32,8 @@ def world(broker_node: Any, tmp_path: Path) -> Any:
             table[:150].to_csv(folder / "first.csv", index=False)
             table[150:].to_csv(folder / "second.csv", index=False)
             rules = {"min_count": 5, "columns": {"logs": {"group_only": ["owner"]}}}
+            if name == "late":
+                rules["sandbox"] = True
             world.configure(name, data={"logs": folder.name}, **rules)
         world.start_all("hub", "north", "south")
         yield world
@@ -82,7 +84,7 @@ def test_each_device_measures_its_own_scales_and_threshold(world: Any, capsys: A
     assert not study["columns"], "the study has asked for no number"
     with pytest.raises(ValueError, match="own scales and threshold"):
         federated.load(folder).predict(world.folder / "north-logs")
-    world.start_all("late")
+    world.start("late", PYTHONHASHSEED="1")  # this forces the cold start that a sandbox needs
     for seed, (site, level) in enumerate(LEVELS.items()):
         flags = [answer["anomaly"] == "True" for answer in delivered_answers(world, site, capsys)]
         assert np.mean(flags[:260]) < 0.15

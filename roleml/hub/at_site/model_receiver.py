@@ -148,7 +148,8 @@ class ModelReceiver:
             if refusal:
                 return Receipt(REFUSED, refusal)
             names = [name for name in offer.files if name != SUBMISSION]
-            if not (may_download and self._download_files(offer, names, settings)):
+            has_files = incoming.calibrating is not None  # so its end need not wait for a check-in
+            if not (has_files or (may_download and self._download_files(offer, names, settings))):
                 return Receipt(FETCHING)
             if not self._complete(incoming, settings):
                 return Receipt(FETCHING)

@@ -7,6 +7,7 @@ from dataclasses import fields
 
 import numpy as np
 
+from roleml.core.advisories import advisory
 from roleml.library.data.common.options import PARTS, DataOptions
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Quoting
 from roleml.library.data.common.source import Source
@@ -231,6 +232,7 @@ def _warn_of_short_series(windows: WindowSource, options: DataOptions) -> None:
         windows.warnings.append(warning)
 
 
+@advisory("the columns for times and series")
 def _notes_on_unnamed_columns(windows: WindowSource) -> Iterator[str]:
     """Yield a note for each input that seems to be the rows' time or series, although no option says so."""
     for name in windows.inputs:
