@@ -33,6 +33,8 @@ pytestmark = pytest.mark.extra
 
 #: options whose description has one of the words, but whose value is not such a name
 WITHOUT_NAMES = {"header", "quantiles", "model_args"}
+#: options that are rejected without `window` or `target: false`, which only tables can have
+NEED_OTHERS = {"series", "anomalies"}
 UNKNOWN = "nowhere"
 
 ROW = np.arange(60)
@@ -121,6 +123,18 @@ def check_time_column(name: str) -> bool:
     return max(trained) < min(tested)
 
 
+def check_series(name: str) -> bool:
+    rows = trained_on(window=2, columns=["row"], series=name)[-1][0][:, :, 0].astype(int)
+    return len(rows) > 0 and np.array_equal(TABLE[name][rows[:, 0]], TABLE[name][rows[:, 1]])
+
+
+def check_anomalies(name: str) -> bool:
+    table = {"level": TABLE["target"], "a": ROW % 2, "b": ROW // 2 % 2}
+    run = train("mlp", table, target=False, anomalies=name)
+    inputs = {column.name for column in run.data.schema.inputs}
+    return inputs == table.keys() - {name} and "clients.test_auc" in run.result
+
+
 def check_files(name: str) -> bool:
     write_photos(Path("photos"))
     table = {"a": "0/00.png", "b": "1/08.png", "target": TABLE["target"]}
@@ -191,7 +205,7 @@ def test_a_name_changes_the_run_and_one_without_a_match_is_reported(option: str,
     assert check("a")
     assert check("b")
     assert UNKNOWN in complaints_of(partial(check, UNKNOWN), caplog)
-    if hasattr(DataOptions, option) and option != "schema":
+    if hasattr(DataOptions, option) and option not in {"schema", *NEED_OTHERS}:
         forms = {
             "columns": [UNKNOWN],
             "ignore": [UNKNOWN],

@@ -211,7 +211,7 @@ def test_data_that_were_changed_in_place_are_read_again() -> None:
         ),
         ({"model": SGDClassifier, "evaluate": lambda *_: {"f1": 0.5}, "scores": ["f1"]}, "returns too"),
         ({"evaluate": len}, "'evaluate' has no effect"),
-        ({"model": SGDRegressor}, "not for the task classification"),
+        ({"model": SGDRegressor, "task": "classification"}, "not for the task classification"),
         ({"model": SGDClassifier, "lr": 0.1}, "'lr' has no effect"),
         ({"algorithm": "scafold"}, "did you mean 'scaffold'"),
         ({"algorithm": "scaffold"}, "cannot train"),

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from roleml.library.frameworks.base import Framework
-from roleml.library.frameworks.input_scaling import standardised_columns
 from roleml.library.frameworks.stored_code import MissingCodeError, completed, without_objects
 from roleml.library.frameworks.target_scaling import scale_argument
 from roleml.library.frameworks.trial import TRAINING_OPTIONS, Arguments, Trial
@@ -104,6 +103,8 @@ class Perceptron(_BuiltIn):
             narrowest = min(max(schema.outputs // 3, 1), _WIDEST_BOTTLENECK)
             defaults = {"hidden": [64, narrowest, 64], "bottleneck": True, "momentum": 0.9}
         if schema.horizon:
+            from roleml.library.frameworks.input_scaling import standardised_columns  # needs NumPy
+
             trial.refuse({"scale_target"}, "on mlp, which forecasts in the scale of each window")
             standardised = standardised_columns(trial)
             targets = schema.inputs[-len(schema.target) :]
