@@ -62,7 +62,7 @@ def _stacking_warnings(plan: Plan, data: Data) -> Iterator[str]:
     source = data.source
     if not isinstance(source, ItemSource) or data.options.raw is False or plan.options.test_only:
         return
-    fields = source.datasets.stacked_fields
+    fields = source.stacked_fields
     if fields and plan.options.model is not None and framework_for(trial_of(plan)).takes_raw_batches:
         yield (
             f"the field {fields[0]!r} of each item has several entries, which RoleML stacks into one tensor, "

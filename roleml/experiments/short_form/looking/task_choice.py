@@ -96,7 +96,8 @@ def _options_for_other_task(plan: Plan, labels: Array) -> dict[str, Any] | None:
     if wanted is None or wanted.task == plan.schema.task or _tasks_of_options(plan) - {wanted.task}:
         return None
     if wanted.task == "regression":
-        return {"task": wanted.task}
+        may_be_binary = framework.tries_loss and len(plan.schema.classes) == 2  # one output suits both tasks
+        return None if may_be_binary else {"task": wanted.task}
     return _class_options(wanted, labels)
 
 

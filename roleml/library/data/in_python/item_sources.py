@@ -116,6 +116,11 @@ class ItemSource(Source, ABC):
     def layout(self) -> FieldLayout:
         return self.datasets.layout
 
+    @property
+    def stacked_fields(self) -> Sequence[Any]:
+        """The fields whose values have several entries, such as two views, which preprocessing stacks."""
+        return self.datasets.stacked_fields
+
     @advisory("the loading of the dataset")
     def loading_notes(self, schema: Schema, train: Array, options: DataOptions) -> Iterator[str]:
         datasets = self.datasets
