@@ -137,6 +137,7 @@ NOT_SEEN = {
     "NotTakenError": "a stopping actor leaves a task to its next process",
     "UnreadStreamsError": "`read` defers the streams until its result is used",
     "SlowStreamError": "`read` then reads the streams in steps",
+    "NoTestSetError": "the coordinator ends the run without a final test",
     "Refused": "a type of the codec refuses a value; the codec adds the place",
     "RejectedError": "a message from outside that is rejected, logged and counted",
     "RemoteTraceback": "the cause of another error, from another actor",
