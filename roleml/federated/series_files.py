@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.actor import rng_state
+from roleml.core.advisories import OptionalSearch
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.series.window_source import WindowSource
 from roleml.library.data.series_data import SeriesData
@@ -46,7 +47,8 @@ class SeriesFiles:
                 write_calibrations(self._folder, calibrations)
                 return _threshold_lines(calibrations)
             if self._data.schema.horizon and has_scores(self._model):
-                write_forecast_examples(self._folder, self._forecast_examples())
+                with OptionalSearch("the forecasts of the test set", "the report does not plot them"):
+                    write_forecast_examples(self._folder, self._forecast_examples())
         return []
 
     def _load(self, client: str | None) -> None:

@@ -84,6 +84,16 @@ def test_a_forecast_is_scored_against_the_last_value_and_plotted(tables: dict[st
     assert "by always predicting the last value" in str(tested)
 
 
+def test_a_failure_of_the_plot_does_not_stop_a_forecast(
+    tables: dict[str, pd.DataFrame], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("roleml.federated.series_files.SeriesFiles._forecast_examples", lambda _: 1 / 0)
+    run = federated.train("mlp", "meters", **FORECAST)
+    assert "the report does not plot them" in caplog.text
+    assert not (run.folder / "forecasts.json").exists()
+    assert len(run.predict(tables["north"])) > 0
+
+
 def test_predict_names_the_row_series_and_time(
     tables: dict[str, pd.DataFrame], capsys: Any, caplog: Any
 ) -> None:

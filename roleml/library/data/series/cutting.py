@@ -7,7 +7,7 @@ from dataclasses import fields
 
 import numpy as np
 
-from roleml.core.advisories import advisory
+from roleml.core.advisories import OptionalSearch, advisory
 from roleml.library.data.common.options import PARTS, DataOptions
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Quoting
 from roleml.library.data.common.source import Source
@@ -212,6 +212,7 @@ def _require_windows(windows: WindowSource, options: DataOptions, begins_stretch
             )
 
 
+@OptionalSearch("the lengths of the series")
 def _warn_of_short_series(windows: WindowSource, options: DataOptions) -> None:
     """Name the series without any window. A site tells only its owner."""
     first_positions = np.flatnonzero(np.diff(windows.series, prepend=-1))
