@@ -11,9 +11,12 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence, Set
+from typing import TypeVar
 
 import pytest
+
+Row = TypeVar("Row")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -22,15 +25,13 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "each_value(*names): rows without a new value get the mark `long`")
 
 
-def rows_with_each_value(rows: Sequence[pytest.Function], names: Sequence[str]) -> list[pytest.Function]:
-    """Return few rows in which each value of the named parameters occurs. Without names, all count."""
-    names = names or list(rows[0].callspec.params)
-    values = {row: {(name, repr(row.callspec.params[name])) for name in names} for row in rows}
-    missing = set().union(*values.values())
+def with_each_value(rows: Sequence[Row], values_of: Callable[[Row], Set]) -> list[Row]:
+    """Return a few of the rows, which together have all values that any row has."""
+    missing = set().union(*map(values_of, rows))
     chosen = []
     while missing:
-        chosen.append(max(rows, key=lambda row: len(missing & values[row])))
-        missing -= values[chosen[-1]]
+        chosen.append(max(rows, key=lambda row: len(missing & values_of(row))))
+        missing -= values_of(chosen[-1])
     return chosen
 
 
@@ -39,7 +40,8 @@ def quick_rows(rows: Sequence[pytest.Function]) -> Sequence[pytest.Function]:
     if mark := rows[0].get_closest_marker("first_rows"):
         return rows[: mark.args[0]]
     if mark := rows[0].get_closest_marker("each_value"):
-        return rows_with_each_value(rows, mark.args)
+        names = mark.args or list(rows[0].callspec.params)
+        return with_each_value(rows, lambda row: {(name, repr(row.callspec.params[name])) for name in names})
     return rows
 
 

@@ -27,6 +27,7 @@ from tests.actors import DEADLINE_S, wait_until
 from tests.combinations import choices
 from tests.combinations.network import CLIENTS
 from tests.combinations.pairs import Pair, Run, covering
+from tests.matrices import with_each_value
 
 X = np.random.default_rng(0).normal(size=(90, 4)).astype(np.float32)
 Y = (X[:, 0] > 0).astype(int)
@@ -46,19 +47,10 @@ def is_refused(pair: Pair) -> bool:
     return bool(choices.refusal(pair) or ("secure-sum" in values and values & need_updates))
 
 
-def with_each_value(runs: list[dict[str, str]]) -> list[dict[str, str]]:
-    """Return a few of the runs, in which each value of each option occurs."""
-    chosen, missing = [], {each for options in runs for each in options.items()}
-    while missing:
-        chosen.append(max(runs, key=lambda options: len(missing & options.items())))
-        missing -= chosen[-1].items()
-    return chosen
-
-
 #: `make combinations` runs each pair of values, and `make test` with `make test-long` each value
 ALL = bool(os.environ.get("ROLEML_ALL_COMBINATIONS"))
 PAIRS = covering(OPTIONS, is_refused)
-RUNS = PAIRS if ALL else with_each_value(PAIRS)
+RUNS = PAIRS if ALL else with_each_value(PAIRS, dict.items)
 
 
 def delay_one_client(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
