@@ -130,7 +130,7 @@ def main() -> int:
     )
     parser.add_argument("--data", type=Path, help="the folder with the three data sets")
     parser.add_argument("--only", nargs="+", choices=[*TASKS, "memory"], help="measure only these")
-    parser.add_argument("--seeds", type=int, default=3, help="the trainings on each data set")
+    parser.add_argument("--seeds", type=int, default=3, help="the training runs on each data set")
     parser.add_argument("--set", type=json.loads, default={}, help='further options, as in {"lr": 0.05}')
     parser.add_argument("--json", type=Path, help="write the rows to this file")
     arguments = parser.parse_args()

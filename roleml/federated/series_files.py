@@ -52,7 +52,7 @@ class SeriesFiles:
         return []
 
     def _load(self, client: str | None) -> None:
-        """Give the model the run's weights, and then those of a client."""
+        """Give the model the run's weights, and then a client's."""
         load_params(self._model, model_file(self._folder))
         if client is not None:
             weights = read_client_weights(self._folder, client, self._notes.clients, self._notes.numbers)
@@ -132,4 +132,4 @@ def _threshold_lines(calibrations: dict[str, Calibration]) -> list[Line]:
     splits = " or ".join(sorted({"training" if each.split == "train" else each.split for each in stated}))
     origin = f"the {stated[0].quantile:g} quantile of {owner} {splits} scores"
     text = f"a score above {amount} is an anomaly: {origin}"
-    return [("note", f"{text}; else set 'anomaly_quantile', or 'threshold' when predicting")]
+    return [("note", f"{text}. To change it, set 'anomaly_quantile', or 'threshold' when predicting")]

@@ -205,7 +205,7 @@ _TEXTS = {
     ),
     CaveatKind.PERSONAL_MODELS_OF_OTHER_ROUND: (
         "the clients' personal models are those of round {reason}, so these scores do not describe them; "
-        "measuring them needs a test part at the clients, and a run without noise"
+        "measuring them needs a test set at the clients, and a run without noise"
     ),
 }
 #: the text of `MAY_TEST_ON_TRAINED_ROWS` if it names sites

@@ -90,7 +90,7 @@ def _series_columns(options: Options) -> list[str]:
 
 
 def with_series_options(schema: Schema, options: Options) -> Schema:
-    """Return the schema of a table's rows as that of a run's samples: see `series_schema`."""
+    """Convert the schema of a table's rows to a schema of the run's samples: see `series_schema`."""
     window = options.get("window") or 0
     reconstructs = options.get("target") is False
     if not window and not reconstructs:

@@ -1,6 +1,6 @@
 """A client's own scales and threshold, with which a model of reconstruction flags anomalies.
 
-They describe that client's data, so no message has them. A simulation stores those of its clients in the
+They describe that client's data, so no message has them. A simulation stores its clients' calibrations in the
 run's folder, and a site stores its own beside the model.
 """
 

@@ -198,7 +198,7 @@ class Tally:
     def explained_scores(self) -> dict[str, Any]:
         """Return the `scores`, with an entry for a caveat if `r2` of images lacks the sums by pixel.
 
-        A forecast also gets those of its baseline, such as `mae.baseline`.
+        A forecast also gets its baseline's scores, such as `mae.baseline`.
         """
         scores = self.scores()
         scores |= {

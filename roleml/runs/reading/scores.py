@@ -158,7 +158,7 @@ class Scores:
         return Scores() if basis is None else self.on(basis)
 
     def last_value_scores(self) -> dict[str, float]:
-        """Return the scores of repeating the last value, or `{}` unless these are those of a forecast."""
+        """Return the scores of repeating the last value, or `{}` unless the run is a forecast."""
         found = {name: score.baseline for name, score in self.numbers.items() if score.baseline is not None}
         return found if "mae" in found else {}  # other runs may have stored the `rmse` of the mean
 

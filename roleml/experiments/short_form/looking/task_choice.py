@@ -53,7 +53,7 @@ def task_notes(plan: Plan) -> Iterator[str]:
         reason = "the model predicts classes"
     else:
         reason = "the model predicts one number"
-    yield f"the labels are whole numbers, read for {task} since {reason}; else set 'task'"
+    yield f"the labels are whole numbers, read for {task} since {reason}. To change that, set 'task'"
 
 
 @advisory("the task of the loss")

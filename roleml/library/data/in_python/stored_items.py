@@ -263,7 +263,7 @@ def read_again(stream: Any, stored: StoredItems) -> tuple[SecondReading, Iterato
 
 
 def _compare_readings(found: list[bytes], expected: list[bytes]) -> SecondReading:
-    """Compare the hashes of a reading without new items with those of the stored reading."""
+    """Compare a reading without new items with the stored reading, by their hashes."""
     if not found:
         return SecondReading.NONE
     if len(found) < len(expected):

@@ -97,7 +97,7 @@ def read_marks(source: TableSource, column: str) -> Array:
 
 
 def without_rare_marks(marks: Array) -> Array:
-    """Return the marks of a test, in which a site's rule `min_count` has removed those of a rare kind."""
+    """Return a test's marks, without any kind of mark that is too rare for a site's rule `min_count`."""
     for mark in (0, 1):
         if 0 < np.count_nonzero(marks == mark) < floors().least_rows:
             warn_owner("the rule 'min_count' leaves the few samples with a rare mark out of the AUC")

@@ -32,7 +32,7 @@ class WindowSource(TableSource):
     order: Array
     #: the number of the series at each position
     series: Array
-    #: the split of each position's row, whereas `parts` has that of its window
+    #: the split of each position's row, whereas `parts` has its window's split
     row_parts: Array
     #: True for a position to which no earlier value is carried, such as the first of a series
     is_first: Array

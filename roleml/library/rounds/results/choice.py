@@ -33,7 +33,7 @@ class ResultChoice:
     """The rule for a run's result. A coordinator calls these methods in their order, in the run's thread.
 
     The run returns the weights that its model has after `finish`. The result has the metrics of
-    `progress.best`, or of the last round if that is None, and those of the final test.
+    `progress.best`, or of the last round if that is None, and the final test's metrics.
     """
 
     #: True if the result of the last round includes the scores that the clients have measured

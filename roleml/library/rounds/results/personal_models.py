@@ -59,7 +59,7 @@ class PersonalClients:
     #: gets the models of simulated clients, if it is implemented. Sites keep their models.
     collected: Element[PersonalModels]
     timeout_s: Callable[[], float | None]
-    #: True if the clients' scores in the result are those of the best round, and not of a final test
+    #: True if the clients' scores in the result come from the best round, and not from a final test
     only_validate: bool
     #: returns True if the clients train across rounds, so that their layers belong to no single round
     never_pause: Callable[[], bool]

@@ -25,7 +25,7 @@ KEPT_ROUNDS = "kept_rounds"
 class WithPersonalModels(ResultChoice):
     """The weights that `shared` chooses, and beside them the personal models that the clients have tested.
 
-    These are the last ones. If the clients validate but have no final test, they are those of the best round.
+    These are the last ones. If the clients validate but have no final test, they are the best round's.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class WithPersonalModels(ResultChoice):
         return tested
 
     def _store(self, number: int) -> None:
-        """Store the models that the clients have just tested, which are those of the round `number`."""
+        """Store the models that the clients have just tested, which belong to the round `number`."""
         self._stored_round = number
         self._clients.store_models(self._run.model(), self.args_for_test())
 
