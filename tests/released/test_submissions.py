@@ -145,6 +145,7 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ),
     ("deliver_as", {"fleet": {"deliver_as": "wear"}}),
     ("open runs", {"per_round": 2, "fleet": {"open": True}}),
+    ("open runs", {"per_round": 2, "fleet": {"open": True, "draw_seed": -1}}),  # only the hub needs the key
 ]
 #: the features of `REFUSED` that the last release lacks too
 UNRELEASED: set[str] = {

@@ -431,6 +431,7 @@ class Hub(Role, Runnable):
         except ValueError as error:
             raise CallerError(str(error)) from error
         study = submission.study
+        self.require(not study.hub_keys, f"the hub needs a later RoleML for {', '.join(study.hub_keys)}")
         stored = moved_to_disk(packed)
         site_copy = _site_copy_by_digest(submission)
         tickets = self._schedule.tickets
@@ -460,6 +461,11 @@ class Hub(Role, Runnable):
             self._record_event("submitted", ticket, caller.actor_name)
         self._store_now()
         return number
+
+    @Task(expand=True, self_contained=True)
+    def submit_with_hub_keys(self, caller: RoleInstanceID, packed: bytes) -> int:
+        """Queue a run with `HUB_KEYS`. A hub that would ignore these keys lacks this task."""
+        return self.submit(caller, packed)
 
     @Task(expand=True, self_contained=True)
     def stop_run(self, caller: RoleInstanceID, number: int) -> int:

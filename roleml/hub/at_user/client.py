@@ -25,6 +25,7 @@ from roleml.hub.common.messages import HUB, HUB_ROLE, OPEN, Overview, RunChanges
 from roleml.hub.common.notices import LEAVING, listen_for_news, send_notice
 from roleml.hub.common.record import Line
 from roleml.hub.common.submission import Submission
+from roleml.library.conductor.fleet import HUB_KEYS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.observers import OBSERVER_ROLE, new_session, owner_of
 from roleml.messaging.progress import TransferProgress
@@ -58,7 +59,17 @@ class HubClient(Role):
 
     def submit(self, submission: Submission) -> int | None:
         """Queue a run, and return its number. None means that the broker stores it for an offline hub."""
-        return self._send_order("submit", packed=submission.pack())
+        keys = [key for key in HUB_KEYS if key in (submission.study.config.get("fleet") or {})]
+        if not keys:
+            return self._send_order("submit", packed=submission.pack())
+        try:
+            return self._send_order("submit-with-hub-keys", packed=submission.pack())
+        except CommandError as error:
+            if not isinstance(error.__cause__, ChannelNotFoundError):
+                raise
+            raise CommandError(
+                f"{keys[0]!r} needs RoleML 1.2.0 or later at the hub; upgrade the hub, or remove the key"
+            ) from error
 
     def get_refusal(self, submission: Submission) -> str:
         """Return why the hub itself would refuse a run, or "" if it would not, or is too old to tell."""

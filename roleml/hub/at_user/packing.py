@@ -108,6 +108,8 @@ class Draft:
         merged = {**written, **fleet}
         if not merged.get("open"):  # earlier hubs do not know the key
             merged.pop("open", None)
+        if merged.get("draw_seed") == -1:
+            merged["draw_seed"] = secrets.randbits(31)
         return replace(self, config={**self.config, "fleet": merged})
 
     @property

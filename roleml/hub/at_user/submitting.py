@@ -55,6 +55,7 @@ from roleml.runs.config_reader import DEFAULT_DELTA, find_step, roles_in, steps_
 from roleml.runs.options import OPTIONS
 from roleml.runs.reading.reader import Reader
 from roleml.runs.statistics.result import Statistics
+from roleml.shared.collections.nested import value_at
 from roleml.shared.paths import relative_path
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
@@ -101,7 +102,7 @@ class Preparation:
             if self._survey is None and not self._study:
                 study_options(options, 1)  # raises if no study can describe these data
             self._preview = dry_run(draft)
-        notes = [simulation_only_note(form_of(draft.config), options)]
+        notes = [simulation_only_note(form_of(draft.config), options), _note_on_draws(draft)]
         if options.get("test_only"):
             notes.append(unused_options_note(options))
         for note in filter(None, notes):
@@ -354,6 +355,19 @@ def _submission_unless_no_sample(draft: Draft) -> Submission | None:
         if not isinstance(error.__cause__, NoSampleError):
             raise
         return None
+
+
+def _note_on_draws(draft: Draft) -> str:
+    """Return how to repeat a run's draws of sites, or how to vary those of a run that delivers, or ""."""
+    fleet = draft.fleet
+    if fleet.draw_seed is not None:
+        return f"'draw_seed: {fleet.draw_seed}' in 'fleet' repeats this run's draws of sites"
+    options = draft.options
+    seed = options.get("seed", value_at(draft.config, "experiment", "seed"))
+    if not fleet.deliver_as or not options.get("per_round") or seed == -1:
+        return ""
+    keys = "'draw_seed: -1'" if fleet.open else "'open: true' and 'draw_seed: -1'"
+    return f"each run with this seed draws the same sites, so others may never train; add {keys} to 'fleet'"
 
 
 def _obstacle_lines(obstacles_by_site: Mapping[str, Sequence[str]], *, are_counted: bool) -> list[str]:

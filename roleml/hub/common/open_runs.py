@@ -63,8 +63,9 @@ def objection_to_run(config: Mapping[str, Any], fleet: FleetOptions, actors: Col
     """
     if fleet.open:
         return _first_sentence(_objections_to_run(config, fleet, actors))
-    if value_at(config, "fleet", "sample_size") is not None:
-        return "'sample_size' is only for open runs; remove it from 'fleet', or add 'open: true'"
+    for key in ("sample_size", "draw_seed"):
+        if value_at(config, "fleet", key) is not None:
+            return f"{key!r} is only for open runs; remove it from 'fleet', or add 'open: true'"
     return ""
 
 

@@ -45,7 +45,9 @@ class OpenFleet:
         wish = study.fleet
         cohort = cohort_size(study.config) or wish.at_least or 1
         sizes = RotationSizes(cohort, max(cohort, wish.at_least or 1), wish.sample_size, wish.wait_s)
-        return server.draw_clients_from(self, sizes)
+        rotation = server.draw_clients_from(self, sizes)
+        rotation.seed = wish.draw_seed
+        return rotation
 
     def available(self) -> Sequence[str]:
         return self._current().sites

@@ -23,6 +23,7 @@ from roleml.hub.at_hub.store import Folder, Store
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.downloads import RunCopy
+from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.common.messages import HUB, HUB_ROLE, Activity, CheckIn, Orders, from_mapping
 from roleml.hub.common.status_text import device_table
@@ -33,6 +34,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.notes import RunNotes
 from roleml.shared.usage import CommandError
 from tests.actors import DEADLINE_S, Actors, Probe, wait_until
+from tests.hub.sites import schema
 
 CONFIG = {"profiles": [{"name": "c1"}], "roles": {"c1": {"selector": "random-selector"}}}
 
@@ -412,3 +414,19 @@ def test_the_result_names_a_site_that_is_off_unless_it_works_only_for_others(
     notes = RunNotes.read(place.folder / "copy")
     expected = ["the run began without west (offline), so its result lacks those data"]
     assert (list(map(str, notes.caveats)), view.warnings, list(notes.lines)) == (expected, expected, [])
+
+
+def test_a_key_that_only_the_hub_needs_reaches_it_and_is_never_ignored(place, monkeypatch):
+    config = {"federated": {"data": "patients", "model": "mlp", "schema": schema(), "per_round": 2}}
+    sent = Draft(Path("run.yaml"), config).with_fleet({"open": True, "draw_seed": 7}).submission()
+    assert place.hub.roles[HUB]._schedule.tickets[place.alice.submit(sent)].fleet.draw_seed == 7
+
+    later = Submission.of(replace(sent.study, hub_keys={"teleport": True}))
+    assert Submission.unpack(later.pack(), at_site=True).study.fleet == sent.study.fleet
+    with pytest.raises(CommandError, match="the hub needs a later RoleML for teleport"):
+        place.alice.submit(later)
+
+    call_task = place.alice.call_task
+    monkeypatch.setattr(place.alice, "call_task", lambda hub, _, args: call_task(hub, "unknown", args))
+    with pytest.raises(CommandError, match=r"'draw_seed' needs RoleML 1\.2\.0 or later at the hub"):
+        place.alice.submit(sent)

@@ -160,3 +160,30 @@ def test_delta_is_checked_against_all_sites_that_can_join():
 
 def test_the_limits_of_a_group_agree():
     assert LARGEST_SUM == LARGEST_GROUP == COMPLETE_UP_TO
+
+
+def test_each_run_gets_its_own_draw_seed_and_nothing_else_changes(study):
+    first, second = (draft({"draw_seed": -1}).submission().study for _ in range(2))
+    assert first.fleet.draw_seed != second.fleet.draw_seed
+    assert first.settings["fleet"]["draw_seed"] == first.fleet.draw_seed >= 0
+    assert {**first.config, "fleet": None} == {**study.config, "fleet": None}
+    assert draft({"draw_seed": 7}).as_study({"data": "patients"}).submission().study.fleet.draw_seed == 7
+    with pytest.raises(CommandError, match="'draw_seed' is only for open runs"):
+        draft({"open": False, "draw_seed": -1}).submission()
+
+
+@pytest.mark.parametrize(
+    ("fleet", "options", "note"),
+    [
+        ({"deliver_as": "wear"}, {}, "draws the same sites, so others may never train; add 'draw_seed: -1'"),
+        ({"deliver_as": "wear", "open": False}, {}, "add 'open: true' and 'draw_seed: -1' to 'fleet'"),
+        ({"deliver_as": "wear", "draw_seed": 7}, {}, "'draw_seed: 7' in 'fleet' repeats this run's draws"),
+        ({"deliver_as": "wear", "open": False}, {"per_round": None}, None),
+        ({"deliver_as": "wear"}, {"seed": -1}, None),
+        ({}, {}, None),
+    ],
+)
+def test_a_note_says_how_to_vary_or_repeat_the_draws(fleet, options, note):
+    notes = ShownNotes(print)
+    Preparation(draft(fleet, **options), notes).check()
+    assert [note in text for _, text in notes.lines] == ([True] if note else [])

@@ -63,6 +63,15 @@ def test_the_recorded_cohorts_give_the_weights_in_a_plain_loop(tmp_path, monkeyp
     assert run.result.fleet.tested == 0
 
 
+def test_the_recorded_draw_seed_decides_the_cohorts(tmp_path, monkeypatch):
+    sites = OpenSites(tmp_path, monkeypatch, keys=False)
+    options = training(**LINEAR, rounds=2, validation=0, test=0)
+    first, other = (sites.run_open(options, draw_seed=seed)[0] for seed in (1, 2))
+    settings = json.loads((first.folder / "run.json").read_bytes())["settings"]
+    repeated, _ = sites.run_open(options, draw_seed=settings["fleet"]["draw_seed"])
+    assert cohorts_of(first) == cohorts_of(repeated) != cohorts_of(other)
+
+
 def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkeypatch):
     sites = OpenSites(tmp_path, monkeypatch, keys=True)
     described, _ = sites.run_open(

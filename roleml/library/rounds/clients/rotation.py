@@ -86,6 +86,8 @@ class Rotation:
         self.sizes = sizes
         self.excluded: dict[str, str] = {}
         """The sites that are no longer drawn, each with the reason."""
+        self.seed: int | None = None
+        """The seed of the draws, if it is not the run's seed. Set it before `begin`."""
         self._role = role
         self._pool = pool
         self._draws = random.Random()
@@ -109,7 +111,8 @@ class Rotation:
 
     def begin(self, rounds_done: int = 0) -> None:
         """Seed the draws of a run, or of the rest of an interrupted one."""
-        self._draws = random.Random(f"{self._role.ctx.seed}/rotation/{rounds_done}")
+        seed = self._role.ctx.seed if self.seed is None else self.seed
+        self._draws = random.Random(f"{seed}/rotation/{rounds_done}")
         self._has_trained = rounds_done > 0
 
     def finish(self) -> None:
