@@ -1,6 +1,8 @@
 """The models that the hub offers to sites, also long after their runs have ended.
 
 A model is offered until a newer one with its name replaces it, or its run or its submitter is removed.
+The hub keeps the submission of each finished run with `deliver_as`, since sites need it to judge the model
+after `roleml deliver`.
 """
 
 from __future__ import annotations
@@ -16,35 +18,42 @@ from roleml.hub.at_hub.delivery import Delivery
 from roleml.hub.at_hub.download_turns import DownloadTurns
 from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.ticket import Ticket
-from roleml.hub.common.delivery import FETCHING, UNDELIVERABLE, Offer
-from roleml.hub.common.messages import CheckIn
-from roleml.hub.common.submission import Packed
+from roleml.hub.common.delivery import FETCHING, SUBMISSION, UNDELIVERABLE, Offer
+from roleml.hub.common.messages import HUB, CheckIn
+from roleml.hub.common.submission import Packed, Submission
+from roleml.library.conductor.helpers import match_actors
+from roleml.shared.replacing import replacing
 
 logger = logging.getLogger("roleml.hub")
 
 #: The most models of one user that the hub offers. Beyond that, it withdraws the oldest.
 MOST_DELIVERIES = 20
+#: The least difference between the times of two offers.
+_STEP_S = 0.001
 
 
 class Deliveries:
     """The offers of a hub, with a folder for each.
 
-    One thread at a time calls `load`, `add` and `write`, which use the disk. All other methods need the lock
-    of the schedule.
+    One thread at a time calls `load`, `add`, `add_again`, `delete_submission` and `write`, which use the
+    disk. All other methods need the lock of the schedule.
     """
 
     def __init__(self, folder: Path, schedule: Schedule) -> None:
         self._folder = folder
+        self._kept_submissions = folder.with_name("deliverable")
         self._schedule = schedule
+        #: the latest `Offer.submitted` that the hub has given to any run
+        self.latest_time = 0.0
         self._turns = DownloadTurns()
         #: the offered models, the oldest first
         self._offered: list[Delivery] = []
         #: the results of `add`, by the number of the run, until `advance` takes them; a text is an error
         self._added: dict[int, Delivery | str] = {}
-        #: the work for `write`: withdrawn deliveries, and the runs with new receipts
+        #: the deliveries whose files `write` has to delete
         self._withdrawn: list[Delivery] = []
-        self._unwritten: set[int] = set()
-        self._has_receipts = False
+        #: the numbers of the runs whose counts have changed since the last `advance`
+        self._recounted: set[int] = set()
         self._has_new_offers = False
 
     def load(self) -> None:
@@ -57,44 +66,145 @@ class Deliveries:
                 shutil.rmtree(folder, ignore_errors=True)
             else:
                 self._offered.append(delivery)
+                if not self._submission_file(delivery.offer.number).exists():  # 1.1.0 has not kept it
+                    with suppress(OSError):
+                        self._keep_submission(delivery.offer.number, (folder / SUBMISSION).read_bytes())
         self._offered.sort(key=lambda each: each.offer.age_order)
 
+    def resume(self, latest_time: float) -> None:
+        """Continue after the stored `latest_time`, once the schedule has its stored runs and sites."""
+        tickets = [each for each in self._schedule.tickets.values() if each.fleet.deliver_as]
+        times = [*map(_offer_time, tickets), *(each.offer.submitted for each in self._offered)]
+        self.latest_time = max([latest_time, *times])
+        for delivery in self._offered:
+            self._mark_as_offered(delivery)
+
+    def next_time(self, now: float) -> float:
+        """Return a time for a new offer that is later than all before, even if the clock was ahead."""
+        self.latest_time = max(now, self.latest_time + _STEP_S)
+        return self.latest_time
+
+    def hold_back_if_overruled(self, ticket: Ticket) -> None:
+        """Hold back the model of a finished run, if its sites were rolled back after its submission."""
+        fleet = ticket.fleet
+        offer = self.model_in_use(ticket.owner, str(fleet.deliver_as), fleet.devices, fleet.labels)
+        if offer is None or ticket.held_back:
+            return
+        if offer.number < ticket.number and offer.submitted > _offer_time(ticket):
+            ticket.held_back = f"the model of run {offer.number} was put into use after this run's submission"
+
     def add(self, ticket: Ticket, packed: Packed, results: Path) -> None:
-        """Copy the model of a finished run from its folder `results`. The next `advance` offers it."""
-        folder = self._folder / f"run-{ticket.number}-{ticket.digest}"
+        """Copy the model of a finished run from its folder `results`. The next `advance` offers it.
+
+        For a run that is held back, only keep the submission.
+        """
         try:
-            self._added[ticket.number] = Delivery.create(folder, ticket, packed, results)
+            submission = Submission.unpack(packed).without_weights().pack()
+            self._keep_submission(ticket.number, submission)
+            if not ticket.held_back:
+                self._copy_model(ticket, submission, results, _offer_time(ticket))
         except (OSError, ValueError, RecursionError) as error:
-            reason = describe(error) if isinstance(error, OSError) else str(error)
-            logger.warning("the model of run %d cannot be delivered: %s", ticket.number, reason)
-            self._added[ticket.number] = f"{UNDELIVERABLE}: {reason}"
-            shutil.rmtree(folder, ignore_errors=True)
+            logger.warning("the model of run %d cannot be delivered: %s", ticket.number, _reason(error))
+            self._added[ticket.number] = f"{UNDELIVERABLE}: {_reason(error)}"
+
+    def add_again(self, ticket: Ticket, results: Path, time: float) -> None:
+        """Copy a model that was held back or replaced, with a new `time`. The next `advance` offers it.
+
+        Raises:
+            ValueError: the hub lacks the model or the submission, or cannot copy them.
+        """
+        file = self._submission_file(ticket.number)
+        if not file.exists():
+            raise ValueError(
+                "the hub no longer has its submission, which sites need to judge the model; hubs before "
+                "RoleML 1.2.0 deleted it with each replaced model. Submit the run again"
+            )
+        try:
+            self._copy_model(ticket, file.read_bytes(), results, time)
+        except (OSError, RecursionError) as error:
+            raise ValueError(_reason(error)) from error
+
+    def _copy_model(self, ticket: Ticket, submission: bytes, results: Path, time: float) -> None:
+        folder = self._folder / f"run-{ticket.number}-{ticket.digest}"
+        is_offered = folder.exists()
+        try:
+            self._added[ticket.number] = Delivery.create(folder, ticket, submission, results, time)
+        except (OSError, ValueError, RecursionError):
+            if not is_offered:
+                shutil.rmtree(folder, ignore_errors=True)
+            raise
+
+    def _submission_file(self, number: int) -> Path:
+        return self._kept_submissions / f"{int(number)}.submission"
+
+    def _keep_submission(self, number: int, submission: bytes) -> None:
+        self._kept_submissions.mkdir(parents=True, exist_ok=True)
+        with replacing(self._submission_file(number)) as draft:
+            draft.write_bytes(submission)
+
+    def delete_submission(self, number: int) -> None:
+        """Delete the kept submission of a run. Raises OSError."""
+        self._submission_file(number).unlink(missing_ok=True)
 
     def advance(self, is_user: Callable[[str], bool], *, has_new_settings: bool) -> bool:
         """Offer the added models, withdraw outdated ones, and update `Ticket.delivery`.
 
-        New settings may have removed users or sites. Return True if any offer or ticket has changed.
+        New settings may have removed users or sites. Return True if the queue has to be stored. New counts
+        alone do not need that, since the receipts have their own files.
         """
-        if not (has_new_settings or self._added or self._has_receipts):
-            return False
         has_changed = bool(self._added)
         self._has_new_offers |= has_changed
-        for number, added in self._added.items():
-            if isinstance(added, str):
-                self._set_text(number, added)
-            else:
-                others = [each for each in self._offered if each.folder != added.folder]
-                self._offered = sorted([*others, added], key=lambda each: each.offer.age_order)
+        added = self._added
         self._added = {}
-        self._has_receipts = False
+        for number, delivery in added.items():
+            if isinstance(delivery, str):
+                self._set_text(number, delivery)
+            else:
+                others = [each for each in self._offered if each.folder != delivery.folder]
+                self._offered = sorted([*others, delivery], key=lambda each: each.offer.age_order)
+                self._mark_as_offered(delivery)
         for delivery in list(self._offered):
-            text = delivery.describe(self._schedule.members)
+            number = delivery.offer.number
+            if has_new_settings or number in added:
+                delivery.count_sites(self._schedule.members)
+            elif not (added or number in self._recounted):
+                continue
+            text = delivery.describe()
             if self._is_outdated(delivery) or not is_user(delivery.offer.owner):
-                self.withdraw(delivery.offer.number)
+                self.withdraw(number)
                 text += "; the hub no longer offers it"
                 has_changed = True
-            has_changed |= self._set_text(delivery.offer.number, text)
+            self._set_text(number, text)
+        self._recounted = set()
         return has_changed
+
+    def _mark_as_offered(self, delivery: Delivery) -> None:
+        """Record in a run's ticket that its model is offered."""
+        ticket = self._schedule.tickets.get(delivery.offer.number)
+        if ticket is not None and (ticket.digest, ticket.state) == (delivery.offer.digest, "finished"):
+            ticket.held_back = ""
+            ticket.model_checksum = delivery.offer.checksum
+
+    def model_in_use(self, owner: str, name: str, devices: str, labels: list[str]) -> Offer | None:
+        """Return the model that a user's sites should use under a name, or None if the hub offers none.
+
+        `devices` and `labels` choose the sites, as in the section `fleet`. The result is the latest offer
+        that is meant for all of them, so it follows `roleml deliver`.
+        """
+        members = self._schedule.members
+        sites = {
+            site: members[site].told
+            for site in match_actors([each for each in members if each != HUB], devices)
+            if set(labels) <= set(members[site].told.labels)
+            and owner in (members[site].told.works_for or [owner])
+        }
+        for each in reversed(self._offered):
+            if (each.offer.owner, each.offer.name) != (owner, name):
+                continue
+            is_chosen_alike = each.devices == devices and set(each.labels) <= set(labels)
+            if is_chosen_alike or (sites and all(map(each.is_for, sites, sites.values()))):
+                return each.offer
+        return None
 
     def _is_outdated(self, delivery: Delivery) -> bool:
         """Return True if a newer model replaces this one, or if its submitter has too many newer ones."""
@@ -102,13 +212,11 @@ class Deliveries:
         current = [each for each in own if not any(map(each.is_replaced_by, own))]
         return delivery not in current[-MOST_DELIVERIES:]
 
-    def _set_text(self, number: int, text: str) -> bool:
-        """Set `Ticket.delivery`, unless the run has left the queue. Return True if that has changed it."""
+    def _set_text(self, number: int, text: str) -> None:
+        """Set `Ticket.delivery`, unless the run has left the queue."""
         ticket = self._schedule.tickets.get(number)
-        if ticket is None or ticket.delivery == text:
-            return False
-        ticket.delivery = text
-        return True
+        if ticket is not None:
+            ticket.delivery = text
 
     def withdraw(self, number: int) -> None:
         """Stop offering the model of a run. Sites keep their copies."""
@@ -127,17 +235,14 @@ class Deliveries:
         while self._withdrawn:
             shutil.rmtree(self._withdrawn.pop().folder, ignore_errors=True)
         for delivery in self._offered:
-            if delivery.offer.number in self._unwritten:
-                self._unwritten.discard(delivery.offer.number)
-                with suppress(OSError):  # each site repeats its receipt when it checks in
-                    delivery.write_receipts()
+            with suppress(OSError):  # each site repeats its receipt when it checks in
+                delivery.receipts.write()
 
     def record_receipts(self, name: str, told: CheckIn) -> None:
         """Take the receipts in a site's check-in, and end its turn unless it still downloads."""
         for delivery in self._offered:
             if delivery.record_receipt(name, told):
-                self._unwritten.add(delivery.offer.number)
-                self._has_receipts = True
+                self._recounted.add(delivery.offer.number)
         if not any(receipt.state == FETCHING for receipt in (told.receipts or {}).values()):
             self._turns.release(name)
 
@@ -154,9 +259,30 @@ class Deliveries:
         offer = next((each for each in self.offers_for(name) or () if each.key == key), None)
         if offer is None or file not in offer.files or not self._turns.request(name, now):
             return None
-        return next(each for each in self._offered if each.offer is offer)
+        delivery = next(each for each in self._offered if each.offer is offer)
+        delivery.downloaders.add(name)
+        return delivery
 
     def call_waiting_sites(self, now: float) -> list[str]:
         """Return the sites whose turn to download has come, and which need a notice."""
         members = self._schedule.members
         return self._turns.advance(lambda name: name in members and members[name].works, now)
+
+
+def why_undeliverable(ticket: Ticket, is_user: Callable[[str], bool]) -> str:
+    """Return why nobody may put the model of a run into use, or an empty text."""
+    if ticket.state != "finished":
+        return f"only a finished run has a final model, and its state is: {ticket.state}"
+    if not ticket.fleet.deliver_as:
+        return "its section 'fleet' has no 'deliver_as', so no site has agreed to store its model"
+    if not is_user(ticket.owner):
+        return f"its submitter {ticket.owner} was removed from the hub"
+    return ""
+
+
+def _offer_time(ticket: Ticket) -> float:
+    return ticket.offer_time or ticket.submitted or 0.0
+
+
+def _reason(error: Exception) -> str:
+    return describe(error) if isinstance(error, OSError) else str(error)

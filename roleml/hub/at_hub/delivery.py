@@ -8,10 +8,11 @@ import textwrap
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from roleml.hub.at_hub.member import Member
+from roleml.hub.at_hub.site_table import SiteTable
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.delivery import (
     FAILED,
@@ -28,7 +29,6 @@ from roleml.hub.common.delivery import (
 )
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import HUB, CheckIn, from_mapping
-from roleml.hub.common.submission import Packed, Submission
 from roleml.hub.common.untrusted_files import open_regular_file
 from roleml.library.conductor.helpers import match_actors
 from roleml.runs.folder import PREDICTOR
@@ -37,10 +37,16 @@ from roleml.shared.units import counted
 
 #: The file that makes a folder complete, and that with the last receipt of each site.
 _OFFER = "offer.json"
-_RECEIPTS = "receipts.json"
+_RECEIPTS = "receipts.jsonl"
+#: A 1.1.0 hub has written all receipts as one mapping.
+_EARLIER_RECEIPTS = "receipts.json"
 #: The hub's own entry for a site whose version knows no deliveries.
 _UNABLE = Receipt("unable", "needs RoleML 1.1.0 or later")
 _UNSEEN = Receipt(FETCHING)
+#: The hub's own states for a site that predicts with the model, and for one that has only stored it.
+IN_USE = "in use"
+_UNUSED = "not using it"
+_CANNOT_GO_BACK = "needs RoleML 1.2.0 or later to return to a model that it has stored"
 _LABELS = {FETCHING: "pending", UNAPPROVED: "not approved yet", REFUSED: "refused", FAILED: "failed"}
 #: The most causes that a summary names, and the characters of each.
 _MOST_CAUSES = 5
@@ -53,21 +59,29 @@ class _StoredOffer:
     #: the keys of the run's section `fleet` that choose its sites
     devices: str
     labels: list[str]
+    #: True if the hub has offered this model before, with an earlier time
+    is_repeated: bool = False
 
 
-@dataclass
 class Delivery:
     """An offer with the sites for which it is meant."""
 
-    folder: Path
-    offer: Offer
-    devices: str
-    labels: list[str]
-    receipts: dict[str, Receipt] = field(default_factory=dict)
+    def __init__(self, folder: Path, stored: _StoredOffer) -> None:
+        self.folder = folder
+        self.offer = stored.offer
+        self.devices = stored.devices
+        self.labels = stored.labels
+        self._is_repeated = stored.is_repeated
+        self.receipts = SiteTable(folder / _RECEIPTS, Receipt)
+        #: the state of the model at each site for which it is meant, and the number of sites in each state
+        self.states: dict[str, Receipt] = {}
+        self._counts = Counter[Receipt]()
+        #: the sites that have downloaded this offer from this process
+        self.downloaders: set[str] = set()
 
     @staticmethod
-    def create(folder: Path, ticket: Ticket, packed: Packed, results: Path) -> Delivery:
-        """Copy the model in the folder `results` of a finished run into `folder`.
+    def create(folder: Path, ticket: Ticket, submission: bytes, results: Path, time: float) -> Delivery:
+        """Copy the model in the folder `results` of a finished run into `folder`, as an offer of that `time`.
 
         Raises:
             OSError, ValueError: the run has no complete model, or it cannot be copied.
@@ -83,22 +97,19 @@ class Delivery:
             raise ValueError("the run's model lacks the layers that stay at each site")
         folder.mkdir(parents=True, exist_ok=True)
         with replacing(folder / SUBMISSION) as draft:
-            draft.write_bytes(Submission.unpack(packed).without_weights().pack())
-        with (
-            open_regular_file(results, weights) as file,
-            replacing(folder / weights) as draft,
-            draft.open("wb") as copy,
-        ):
-            shutil.copyfileobj(file, copy)
+            draft.write_bytes(submission)
+        with open_regular_file(results, weights) as file, replacing(folder / weights) as draft:
+            with draft.open("wb") as copy:
+                shutil.copyfileobj(file, copy)
+            if ticket.model_checksum and OfferedFile.of(draft).sha256 != ticket.model_checksum:
+                raise ValueError(f"{weights} in the run's folder at the hub has changed since its delivery")
         replace_text(folder / PREDICTOR, json.dumps(description_for_sites(description), indent=1) + "\n")
         files = {name: OfferedFile.of(folder / name) for name in (SUBMISSION, PREDICTOR, weights)}
         fleet = ticket.fleet
-        offer = Offer(
-            ticket.number, ticket.owner, str(fleet.deliver_as), ticket.digest, ticket.submitted or 0.0, files
-        )
-        stored = _StoredOffer(offer, fleet.devices, fleet.labels)
+        offer = Offer(ticket.number, ticket.owner, str(fleet.deliver_as), ticket.digest, time, files)
+        stored = _StoredOffer(offer, fleet.devices, fleet.labels, is_repeated=bool(ticket.model_checksum))
         replace_text(folder / _OFFER, json.dumps({"format": FORMAT, **asdict(stored)}))
-        return Delivery(folder, offer, fleet.devices, fleet.labels)
+        return Delivery.read(folder)
 
     @staticmethod
     def read(folder: Path) -> Delivery:
@@ -110,15 +121,14 @@ class Delivery:
         """
         file = folder / _OFFER
         stored = from_mapping(_StoredOffer, checked_content(json.loads(file.read_bytes()), file))
-        delivery = Delivery(folder, stored.offer, stored.devices, stored.labels)
-        with suppress(OSError, ValueError, TypeError):  # each site repeats its receipt when it checks in
-            receipts = json.loads((folder / _RECEIPTS).read_bytes())
-            delivery.receipts = from_mapping(dict[str, Receipt], receipts)
+        delivery = Delivery(folder, stored)
+        if not (folder / _RECEIPTS).exists():
+            with suppress(OSError, ValueError, TypeError):  # each site repeats its receipt when it checks in
+                earlier = json.loads((folder / _EARLIER_RECEIPTS).read_bytes())
+                for name, receipt in from_mapping(dict[str, Receipt], earlier).items():
+                    delivery.receipts.put(name, delivery._with_model_in_use(name, receipt, None))
+        delivery.receipts.load()
         return delivery
-
-    def write_receipts(self) -> None:
-        receipts = {name: asdict(receipt) for name, receipt in dict(self.receipts).items()}
-        replace_text(self.folder / _RECEIPTS, json.dumps(receipts))
 
     def read_piece(self, name: str, offset: int, nbytes: int) -> bytes:
         """Return a piece of one of the offer's files. Raises OSError."""
@@ -138,27 +148,63 @@ class Delivery:
         has_same_name = (self.offer.owner, self.offer.name) == (other.offer.owner, other.offer.name)
         return has_same_sites and has_same_name and other.offer.age_order > self.offer.age_order
 
-    def record_receipt(self, name: str, told: CheckIn) -> bool:
-        """Keep the receipt in a site's check-in. Return True if the site counts differently now."""
-        if not self.is_for(name, told):
-            return self.receipts.pop(name, None) is not None
-        receipt = _UNABLE if told.receipts is None else told.receipts.get(self.offer.key)
-        if receipt is None or receipt == self.receipts.get(name):
-            return False
-        self.receipts[name] = receipt
-        return True
+    def count_sites(self, members: Mapping[str, Member]) -> None:
+        """Find the state of all sites. After that, `record_receipt` keeps the counts up to date."""
+        self.states = {
+            name: self._state_at(name) for name, member in members.items() if self.is_for(name, member.told)
+        }
+        self._counts = Counter(self.states.values())
 
-    def describe(self, members: Mapping[str, Member]) -> str:
+    def record_receipt(self, name: str, told: CheckIn, last_used: str | None = None) -> bool:
+        """Keep the receipt in a site's check-in. Return True if the site counts differently now.
+
+        `last_used` is the key of the model that the site has used so far, if the hub knows it.
+        """
+        before = self.states.pop(name, None)
+        if before is not None:
+            self._counts[before] -= 1
+            if not self._counts[before]:
+                del self._counts[before]
+        if not self.is_for(name, told):
+            self.receipts.put(name, None)
+            return before is not None
+        receipt = _UNABLE if told.receipts is None else told.receipts.get(self.offer.key)
+        if receipt is not None:
+            self.receipts.put(name, self._with_model_in_use(name, receipt, last_used))
+        state = self.states[name] = self._state_at(name)
+        self._counts[state] += 1
+        return state != before
+
+    def _with_model_in_use(self, name: str, receipt: Receipt, last_used: str | None) -> Receipt:
+        """Complete the receipt of a 1.1.0 site. It uses each model that it downloads, but never goes back."""
+        if receipt.in_use is not None or receipt.state != STORED:
+            return receipt
+        if not self._is_repeated or name in self.downloaders or last_used == self.offer.key:
+            return replace(receipt, in_use=self.offer.key)
+        return replace(receipt, reason=_CANNOT_GO_BACK)
+
+    def _state_at(self, name: str) -> Receipt:
+        """Return the state of the model at a site, in a form that is equal for sites in the same state."""
+        receipt = self.receipts.get(name, _UNSEEN)
+        if receipt.state != STORED:
+            return Receipt(_LABELS.get(receipt.state, _UNABLE.state), receipt.reason)
+        return Receipt(IN_USE) if receipt.in_use == self.offer.key else Receipt(_UNUSED, receipt.reason)
+
+    def describe(self) -> str:
         """Return a text such as "the model wear is stored on 7 of 9 sites; 2 pending"."""
-        sites = [name for name, member in members.items() if self.is_for(name, member.told)]
-        counts = Counter(self.receipts.get(name, _UNSEEN) for name in sites)
-        stored = counts.pop(Receipt(STORED), 0)
-        texts = [f"the model {self.offer.name} is stored on {stored} of {counted(len(sites), 'site')}"]
+        counts = self._counts.copy()
+        in_use = counts.pop(Receipt(IN_USE), 0)
+        stored = in_use + sum(count for state, count in counts.items() if state.state == _UNUSED)
+        text = f"the model {self.offer.name} is stored on {stored} of {counted(len(self.states), 'site')}"
+        texts = [text if stored == in_use else f"{text}, and in use on {in_use}"]
         causes = counts.most_common()
-        for receipt, count in causes[:_MOST_CAUSES]:
-            shortened = textwrap.shorten(receipt.reason, _LONGEST_REASON, placeholder=" ...")
-            reason = f" ({shortened})" if shortened else ""
-            texts.append(f"{count} {_LABELS.get(receipt.state, _UNABLE.state)}{reason}")
+        texts += [f"{count} {describe_state(state)}" for state, count in causes[:_MOST_CAUSES]]
         if causes[_MOST_CAUSES:]:
             texts.append(f"{sum(count for _, count in causes[_MOST_CAUSES:])} with other reasons")
         return "; ".join(texts)
+
+
+def describe_state(state: Receipt) -> str:
+    """Return a value of `Delivery.states` in words, such as "failed (its disk has no room for 5 MB)"."""
+    reason = textwrap.shorten(state.reason, _LONGEST_REASON, placeholder=" ...")
+    return f"{state.state} ({reason})" if reason else state.state

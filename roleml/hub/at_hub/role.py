@@ -22,7 +22,7 @@ from roleml.core.role.exceptions import CallerError
 from roleml.hosting.foreground import describe
 from roleml.hub.at_hub.archive import Archive
 from roleml.hub.at_hub.audience import SiteAudience, UserAudience
-from roleml.hub.at_hub.deliveries import Deliveries
+from roleml.hub.at_hub.deliveries import Deliveries, why_undeliverable
 from roleml.hub.at_hub.idle_sites import IdleSites
 from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.record_gaps import mark_gaps
@@ -149,6 +149,7 @@ class Hub(Role, Runnable):
         for name, labels in state.devices.items():
             schedule.check_in(name, CheckIn(labels=labels, works_for=state.works_for.get(name)), now)
             schedule.lose(name, now)
+        self._deliveries.resume(state.latest_offer_time)
         for ticket in schedule.open:
             if ticket.digest not in self._submissions:
                 schedule.end(ticket, "failed", "the hub has lost its settings", now)
@@ -186,6 +187,9 @@ class Hub(Role, Runnable):
                 has_news |= self._deliveries.advance(settings.is_user, has_new_settings=is_reloaded)
                 ended = schedule.take_ended()
                 finished = [(t, self._submissions[t.digest]) for t in ended if t.state == "finished"]
+                for ticket, _ in finished:
+                    if ticket.fleet.deliver_as:
+                        self._deliveries.hold_back_if_overruled(ticket)
                 if has_news:
                     self._submissions = {
                         each.digest: self._submissions[each.digest] for each in schedule.open
@@ -196,7 +200,11 @@ class Hub(Role, Runnable):
                     devices = {name: each.told.labels for name, each in schedule.members.items()}
                     tickets = list(map(copy.copy, schedule.tickets.values()))
                     self._state = State(
-                        tickets, devices, last_deleted=self._last_deleted, works_for=works_for
+                        tickets,
+                        devices,
+                        last_deleted=self._last_deleted,
+                        works_for=works_for,
+                        latest_offer_time=self._deliveries.latest_time,
                     )
                 state = self._state
                 submissions = dict(self._submissions)
@@ -207,6 +215,8 @@ class Hub(Role, Runnable):
             self._deliveries.write()
             for each in ended:
                 self._record_event(each.state, each, each.stopped_by, "" if each.stopped_by else each.reason)
+                if each.held_back:
+                    self._record_event("held back", each, reason=each.held_back)
             if ended:
                 self._archive_old_runs()
             stored = self._store.save(state, submissions)
@@ -450,6 +460,8 @@ class Hub(Role, Runnable):
                     number, caller.actor_name, study.name, submission.digest, study.fleet, study.actors
                 )
                 tickets[number].submitted = time.time()
+                if study.fleet.deliver_as:
+                    tickets[number].offer_time = self._deliveries.next_time(time.time())
                 tickets[number].smaller_run = smaller_run_advice(study)
                 tickets[number].submission_bytes = len(packed)
                 tickets[number].labelled = {label: [] for label in study.labels}
@@ -500,6 +512,39 @@ class Hub(Role, Runnable):
         self._advance(has_news=True)
 
     @Service(expand=True)
+    def get_model_in_use(self, caller: RoleInstanceID, name: Any, devices: Any, labels: Any) -> Any:
+        """Return the `Offer` of the caller's own model with a name, for the sites of a `fleet`, or None."""
+        name = from_mapping(str, name)
+        devices = from_mapping(str, devices)
+        labels = from_mapping(list[str], labels)
+        with self._saving, self._as_user(caller):
+            has_changed = self._deliveries.advance(self._settings().is_user, has_new_settings=False)
+            offer = self._deliveries.model_in_use(caller.actor_name, name, devices, labels)
+        if has_changed:  # a run has only just finished
+            self._advance(has_news=True)
+        return None if offer is None else asdict(offer)
+
+    @Service(expand=True)
+    def deliver_run(self, caller: RoleInstanceID, number: int) -> None:
+        """Put the model of a finished run into use, whether it was held back or has been replaced."""
+        self._advance()  # the model of a run that has just finished comes first
+        with self._saving:
+            with self._as_user(caller, number) as visible:
+                ticket = visible[number]
+                refusal = why_undeliverable(ticket, self._settings().is_user)
+                self.require(not refusal, f"run {number} cannot be delivered: {refusal}")
+                offer_time = self._deliveries.next_time(time.time())
+            try:
+                self._deliveries.add_again(ticket, self._runs / str(ticket.number), offer_time)
+            except ValueError as error:
+                raise CallerError(f"run {number} cannot be delivered: {error}") from error
+            if ticket.held_back and number not in self._schedule.tickets:
+                with suppress(OSError):  # only the text about that old run is outdated then
+                    self._archive.add(replace(ticket, held_back=""))
+        self._record_event("delivered", ticket, caller.actor_name, f"as {ticket.fleet.deliver_as}")
+        self._store_now()
+
+    @Service(expand=True)
     def delete_run(self, caller: RoleInstanceID, number: int) -> None:
         """Delete an ended run with its files, even one that is too old to be listed. Its record remains."""
         user = caller.actor_name
@@ -521,6 +566,7 @@ class Hub(Role, Runnable):
                 shutil.rmtree(folder)
             with self._saving, self._lock:
                 self._deliveries.withdraw(number)
+                self._deliveries.delete_submission(number)
                 self._archive.delete(number)
                 schedule.forget(number)
         except OSError as error:

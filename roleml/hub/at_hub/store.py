@@ -40,6 +40,8 @@ class State:
     last_deleted: int = 0
     #: `CheckIn.works_for` of each known site
     works_for: dict[str, list[str] | None] = field(default_factory=dict)
+    #: see `Deliveries.latest_time`
+    latest_offer_time: float = 0.0
 
 
 class Place(Protocol):

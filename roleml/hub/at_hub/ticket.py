@@ -70,6 +70,12 @@ class Ticket:
     secret: str = ""
     #: see `Assignment.old_versions`
     old_versions: dict[str, str] = field(default_factory=dict)
+    #: the reason why the hub does not offer the model of a finished run, until `roleml deliver` releases it
+    held_back: str = ""
+    #: the `Offer.submitted` of its model; None in a ticket of 1.1.0, which has used `submitted`
+    offer_time: float | None = None
+    #: the `Offer.checksum` of its model, once the hub has offered it
+    model_checksum: str = ""
 
     def __post_init__(self) -> None:
         if self.fleet.open and not self.secret:

@@ -79,6 +79,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         caveats=[caveat.to_plain() for caveat in caveats],
         queue_filter=server.queue_filter if ticket.state == "running" else "",
         fleet=counts,
+        held_back=ticket.held_back,
     )
 
 
@@ -90,9 +91,13 @@ def _describe_pause(ticket: Ticket, counts: FleetCounts | None) -> str:
 
 
 def _describe_delivery(ticket: Ticket) -> str:
-    if ticket.state == "finished" and ticket.fleet.deliver_as:
-        return ticket.delivery or f"the model {ticket.fleet.deliver_as} is being sent to the sites"
-    return ""
+    name = ticket.fleet.deliver_as
+    if ticket.state != "finished" or not name:
+        return ""
+    if ticket.held_back:
+        advice = f"'roleml deliver {ticket.number}' puts it into use"
+        return f"the model {name} is held back: {ticket.held_back}; {advice}"
+    return ticket.delivery or f"the model {name} is being sent to the sites"
 
 
 def hub_pause(schedule: Schedule) -> str:

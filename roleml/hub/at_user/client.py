@@ -20,6 +20,7 @@ from roleml.core.role.exceptions import (
     HandlerError,
     TaskResultTimeoutError,
 )
+from roleml.hub.common.delivery import Offer
 from roleml.hub.common.login import user_login
 from roleml.hub.common.messages import HUB, HUB_ROLE, OPEN, Overview, RunChanges, RunView, from_mapping
 from roleml.hub.common.notices import LEAVING, listen_for_news, send_notice
@@ -87,6 +88,29 @@ class HubClient(Role):
     def delete_run(self, number: int) -> None:
         """Delete an ended run with its files. Only admins may."""
         self.ask("delete-run", number=number)
+
+    def deliver_run(self, number: int) -> None:
+        """Put the model of a finished run with `deliver_as` into use. Its submitter and admins may."""
+        self._ask_about_models("deliver-run", number=number)
+
+    def get_model_in_use(self, name: str, devices: str, labels: list[str]) -> Offer | None:
+        """Return this user's model that the sites with these `devices` and `labels` of `fleet` should use.
+
+        The offer has the `number` of the model's run, and the `checksum` of its weights.
+        """
+        found = self._ask_about_models("get-model-in-use", name=name, devices=devices, labels=labels)
+        return None if found is None else from_mapping(Offer, found)
+
+    def _ask_about_models(self, service: str, **args: Any) -> Any:
+        """Call a service that hubs before 1.2.0 lack."""
+        try:
+            return self.ask(service, **args)
+        except CommandError as error:
+            if not isinstance(error.__cause__, ChannelNotFoundError):
+                raise
+            raise CommandError(
+                "this hub does not keep track of the model in use; upgrade it to RoleML 1.2.0 or later"
+            ) from error
 
     def get_record(self) -> tuple[list[Line], list[str]]:
         """Return the lines of the hub's record that this user may see, and the faults of its file."""

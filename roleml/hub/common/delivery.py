@@ -66,8 +66,10 @@ class Offer:
     owner: str
     #: the run's `deliver_as`
     name: str
-    #: the digest of the run's submission, and its time in seconds since 1970
+    #: the digest of the run's submission
     digest: str
+    #: the time of that submission, or of `roleml deliver`, in seconds since 1970. Sites use the model with
+    #: the latest time, so a hub never lets it fall, even if its clock does
     submitted: float
     files: dict[str, OfferedFile] = field(default_factory=dict)
 
@@ -78,8 +80,13 @@ class Offer:
 
     @property
     def age_order(self) -> tuple[float, int]:
-        """A value that is greater for a run that was submitted later."""
+        """A value that is greater for a model that takes precedence."""
         return self.submitted, self.number
+
+    @property
+    def checksum(self) -> str:
+        """The SHA-256 of the file with the weights."""
+        return next(each.sha256 for name, each in self.files.items() if name in WEIGHT_FILES)
 
 
 @dataclass(frozen=True)
@@ -89,6 +96,9 @@ class Receipt:
     state: str
     #: the cause of a refusal or a failure
     reason: str = ""
+    #: the `Offer.key` of the model with which the site predicts under this name, or an empty text if it has
+    #: no such model. A 1.1.0 site does not tell it
+    in_use: str | None = None
 
 
 def description_for_sites(description: Mapping[str, Any]) -> dict[str, Any]:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import sys
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -16,14 +16,14 @@ from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import CallerError
-from roleml.hub.at_hub.delivery import Delivery
+from roleml.hub.at_hub.delivery import describe_state
 from roleml.hub.at_hub.download_turns import MOST_TURNS, STALLED_S, DownloadTurns
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.deliverable import require_deliverable
 from roleml.hub.at_user.packing import Draft, read_submission
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
-from roleml.hub.common.delivery import REFUSED, Offer, Receipt
+from roleml.hub.common.delivery import REFUSED, Receipt
 from roleml.hub.common.messages import HUB_ROLE, Activity, Assignment, Overview
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.site_use import Use
@@ -95,7 +95,9 @@ class Nights:
             (results / "predictor.json").write_text(json.dumps(description))
         (run,) = place.check_in(place.hub.roles["machine"]).runs
         place.check_in(place.hub.roles["machine"], parts={run.token: Activity("finished")})
-        wait_until(lambda: any(words in self.delivery(number) for words in ("stored on", "cannot")))
+        wait_until(
+            lambda: any(words in self.delivery(number) for words in ("stored on", "cannot", "held back"))
+        )
         return number
 
     def train(self, **fleet):
@@ -167,7 +169,7 @@ def test_the_count_includes_offline_sites_after_a_restart_of_the_hub(study, plac
     study.shows(number, "stored on 1 of 2")
     actor.stop()
     wait_until(
-        lambda: any("stored" in file.read_text() for file in place.folder.glob("deliveries/*/receipts.json"))
+        lambda: any("stored" in file.read_text() for file in place.folder.glob("deliveries/*/receipts.jsonl"))
     )
     place.restart()
     study.join("late")
@@ -488,8 +490,47 @@ def test_an_earlier_hub_is_rejected_before_any_study(trained, place, monkeypatch
         Preparation(draft, ShownNotes(print)).complete(place.alice)
 
 
-def test_a_long_reason_is_cut_after_a_word(tmp_path):
-    receipts = {"west": Receipt(REFUSED, "because " * 40)}
-    delivery = Delivery(tmp_path, Offer(1, "alice", "wear", "0" * 32, 0.0), "", [], receipts)
-    members = {"west": SimpleNamespace(told=SimpleNamespace(works_for=None, labels=[]))}
-    assert delivery.describe(members).endswith(" because because ...)")
+def test_a_long_reason_is_cut_after_a_word():
+    assert describe_state(Receipt(REFUSED, "because " * 40)).endswith(" because because ...)")
+
+
+def in_use(user, name="wear", devices=".*", labels=()):
+    offer = user.get_model_in_use(name, devices, list(labels))
+    return offer and offer.number
+
+
+def test_the_model_in_use_is_the_submitters_own_for_those_sites_and_follows_a_rollback(study, place, trained):
+    assert in_use(place.alice) is None
+    study.train()
+    study.train()
+    study.join("west")
+    study.train(devices="north")
+    assert [in_use(place.alice, devices=each) for each in (".*", "west", "north", "n.*")] == [2, 2, 3, 3]
+    assert [in_use(place.bob), in_use(place.carol), in_use(place.alice, "heat")] == [None] * 3
+    place.alice.deliver_run(1)
+    place.restart()
+    assert [in_use(place.alice, devices=each) for each in (".*", "north")] == [1, 1]
+    checksum = hashlib.sha256((trained / "model.npz").read_bytes()).hexdigest()
+    assert place.alice.get_model_in_use("wear", ".*", []).checksum == checksum
+
+
+def test_a_run_that_was_submitted_before_a_rollback_is_held_back_until_it_is_released(study, place):
+    study.train()
+    study.train()
+    number = study.begin()
+    place.alice.deliver_run(1)
+    study.finish(number)
+    place.restart()
+    assert study.delivery(3) == (
+        "the model wear is held back: the model of run 1 was put into use after this run's submission; "
+        "'roleml deliver 3' puts it into use"
+    )
+    assert in_use(place.alice) == 1
+    place.carol.deliver_run(3)
+    assert (in_use(place.alice), place.alice.view(3).held_back) == (3, "")
+    lines = [each for each in place.alice.get_record()[0] if each.event in ("held back", "delivered")]
+    assert [(each.event, each.number, each.by) for each in lines] == [
+        ("delivered", 1, "alice"),
+        ("held back", 3, ""),
+        ("delivered", 3, "carol"),
+    ]

@@ -65,23 +65,14 @@ def test_a_site_neither_reads_nor_writes_through_a_link(tmp_path, folder, secret
 
 
 @pytest.mark.parametrize("linked", ["model.npz", "predictor.json"])
-def test_the_hub_delivers_no_file_behind_a_link(tmp_path, folder, secret, linked, monkeypatch):
-    monkeypatch.setattr("roleml.hub.at_hub.delivery.Submission.unpack", lambda _: EmptySubmission())
+def test_the_hub_delivers_no_file_behind_a_link(tmp_path, folder, secret, linked):
     for name in ("model.npz", "predictor.json"):
         (folder / name).write_text("{}")
     (folder / linked).unlink()
     (folder / linked).symlink_to(secret)
     with pytest.raises(OSError, match="symbolic link"):
-        Delivery.create(tmp_path / "delivery", None, b"", folder)
+        Delivery.create(tmp_path / "delivery", None, b"", folder, 0.0)
     assert not (tmp_path / "delivery" / linked).exists()
-
-
-class EmptySubmission:
-    def without_weights(self):
-        return self
-
-    def pack(self):
-        return b""
 
 
 @on_linux
