@@ -62,7 +62,7 @@ WITH_ONLY_THE_RUNTIME = [
     ("tail", "a/b c BROKER", NO_BROKER),
     ("broker load", "definitions.json --to API", NO_BROKER),
     *((command, "BROKER", NO_BROKER) for command in ("worker", "devices", "ui", "record")),
-    *((command, "1 BROKER", NO_BROKER) for command in ("watch", "stop", "fetch")),
+    *((command, "1 BROKER", NO_BROKER) for command in ("watch", "stop", "fetch", "deliver")),
     *((command, "BROKER --management API", NO_BROKER) for command in ("status", "top", "doctor")),
     ("broker forget", "a BROKER --management API", NO_BROKER),
 ]

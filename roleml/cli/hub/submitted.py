@@ -1,4 +1,4 @@
-"""`roleml stop`, `fetch`, `devices` and `ui`, and `roleml runs --broker`: the state of a hub."""
+"""`roleml stop`, `fetch`, `deliver`, `devices` and `ui`, and `roleml runs --broker`: the state of a hub."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ def register(commands: Any) -> None:
     stop.add_argument("--reason", metavar="TEXT", help="with --device: a text for the submitter")
     add = add_command(commands, "fetch", "download a submitted run", run_fetch, of_run=True).add_argument
     add("-o", "--output", metavar="FOLDER", type=Path, help="default: runs/hub-ID-NAME")
+    add_command(commands, "deliver", "put the model of a finished run into use", run_deliver, of_run=True)
     add = add_command(commands, "devices", "list the sites of a hub", run_devices).add_argument
     add("--json", action="store_true", help="print all data as JSON")
     ui = add_command(commands, "ui", "show sites and runs in a browser", run_ui)
@@ -82,6 +83,18 @@ def run_fetch(arguments: argparse.Namespace) -> int:
         for each in view.warnings:
             say(f"warning: {each}")
     print(folder)
+    return 0
+
+
+def run_deliver(arguments: argparse.Namespace) -> int:
+    """Put the model of a finished run with deliver_as into use on its sites. That releases a model that was
+    held back, or rolls back to an earlier one. The run's submitter and the hub's admins may do that.
+    Each site judges the model again, and sites that are offline follow when they return.
+    """
+    with connected(arguments) as client:
+        client.deliver_run(arguments.number)
+    print(f"the sites now switch to the model of run {arguments.number}")
+    say("'roleml devices --attention' lists those that have yet to follow")
     return 0
 
 

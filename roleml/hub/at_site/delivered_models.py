@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import errno
 import json
+import logging
 import os
 import re
 import shutil
+import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
@@ -21,17 +23,29 @@ from roleml.hub.common.delivery import SUBMISSION, WEIGHT_FILES, Offer, OfferedF
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.library.conductor.fleet import check_model_name
-from roleml.runs.folder import PREDICTOR
-from roleml.runs.newest_model import DELIVERED, MODEL_FOLDER, TRUSTED_CODE, set_newest_model
+from roleml.runs.folder import CALIBRATION, PREDICTOR
+from roleml.runs.newest_model import (
+    DELIVERED,
+    MODEL_FOLDER,
+    NEWEST,
+    TRUSTED_CODE,
+    newest_model_in,
+    set_newest_model,
+)
 from roleml.shared.file_names import check_plain_path
 from roleml.shared.files_in_use import delete_file, delete_folder, rename
 from roleml.shared.replacing import replace_text, replacing, sync_folder
+from roleml.shared.system_errors import explain
 from roleml.shared.usage import CommandError
+
+logger = logging.getLogger("roleml.hub")
 
 #: The number of models that a site keeps for each submitter and name.
 KEPT_MODELS = 3
 #: The file beside a model that has its `Offer`.
 _ORIGIN = "delivery.json"
+#: A model whose time is further ahead of the site's clock comes from a hub whose clock was wrong.
+_AHEAD_S = 3600.0
 
 
 def delivered_folder(site_folder: Path, owner: str, name: str) -> Path:
@@ -64,6 +78,52 @@ class DeliveredModels:
         """Return the folder of an offer's model. It exists only if the model is complete."""
         return delivered_folder(self._site_folder, offer.owner, offer.name) / offer.key
 
+    def key_in_use(self, offer: Offer) -> str:
+        """Return the key of the model that predicts under an offer's submitter and name, or an empty text."""
+        folder = self.folder_of(offer).parent
+        with suppress(OSError, CommandError):
+            if (folder / NEWEST).exists():
+                return newest_model_in(folder).name
+        return ""
+
+    def is_stored(self, offer: Offer) -> bool:
+        """Return True if the site has accepted this very offer. `roleml deliver` makes a new one.
+
+        Raises CommandError if the model's folder has a later format.
+        """
+        stored = _read_origin(self.folder_of(offer))
+        return stored is not None and stored.submitted == offer.submitted
+
+    def damaged_files(self, offer: Offer) -> list[str]:
+        """Read the stored model of an offer, and return the names of its missing and changed files."""
+        folder = self.folder_of(offer)
+        files = {name: each for name, each in offer.files.items() if name != SUBMISSION}
+        damaged = [name for name, expected in files.items() if not _matches(folder / name, expected)]
+        if (folder / CALIBRATION).exists() and not _is_json(folder / CALIBRATION):
+            damaged.append(CALIBRATION)
+        return damaged
+
+    def warn_about_damage(self) -> None:
+        """Check each model in use. That needs no hub, and also covers models that it no longer offers."""
+        for file in sorted((self._site_folder / DELIVERED).glob(f"*/*/{NEWEST}")):
+            try:
+                stored = _read_origin(newest_model_in(file.parent))
+                damaged = [_ORIGIN] if stored is None else self.damaged_files(stored)
+            except (OSError, CommandError) as error:
+                logger.warning("the model in %s cannot be checked: %s", file.parent, error)
+                continue
+            if damaged:
+                text = "the model in %s is damaged (%s); the site fetches it again if the hub still offers it"
+                logger.warning(text, file.parent, ", ".join(damaged))
+
+    def reuse_stored_files(self, offer: Offer) -> None:
+        """Copy the intact files of a stored model into its draft, so that they need no download."""
+        folder = self.folder_of(offer)
+        for name in {*offer.files, CALIBRATION} - {SUBMISSION, *self.damaged_files(offer)}:
+            if (folder / name).exists():
+                with replacing(self.draft_of(offer, name)) as draft:
+                    shutil.copyfile(folder / name, draft)
+
     def draft_of(self, offer: Offer, name: str) -> Path:
         """Return the path to which one of an offer's files is downloaded."""
         return self._drafts / offer.key / name
@@ -89,9 +149,14 @@ class DeliveredModels:
             raise ValueError(f"{name} does not match its digest")
 
     def complete(self, offer: Offer, trusted_code: Mapping[str, bytes]) -> None:
-        """Add source files to the verified draft of a model, by their paths, and give it its final name."""
-        code = self.draft_of(offer, TRUSTED_CODE)
-        if code.exists():  # an interrupted attempt has written it, perhaps under other rules
+        """Add source files to the verified draft of a model, by their paths, and give it its final name.
+
+        A stored model keeps its folder, and only gets new files, so that its path works all the time.
+        """
+        folder = self.folder_of(offer)
+        is_replacement = folder.exists()
+        code = folder / TRUSTED_CODE if is_replacement else self.draft_of(offer, TRUSTED_CODE)
+        if code.exists():  # an earlier attempt has written it, perhaps under other rules
             delete_folder(code)
         for name, content in trusted_code.items():
             (code / name).parent.mkdir(parents=True, exist_ok=True)
@@ -99,34 +164,90 @@ class DeliveredModels:
                 draft.write_bytes(content)
         delete_file(self.draft_of(offer, SUBMISSION))
         files = {name: each for name, each in offer.files.items() if name != SUBMISSION}
-        origin = self.draft_of(offer, _ORIGIN)
-        replace_text(origin, json.dumps({"format": FORMAT, **asdict(replace(offer, files=files))}, indent=1))
-        folder = self.folder_of(offer)
+        draft_folder = self._drafts / offer.key
+        self._correct_future_times(offer)
+        if is_replacement:
+            for name in (*files, CALIBRATION):
+                if (draft_folder / name).exists():
+                    with replacing(folder / name) as draft:
+                        shutil.copyfile(draft_folder / name, draft)
+            _write_origin(folder, replace(offer, files=files))
+            shutil.rmtree(draft_folder, ignore_errors=True)
+            return
+        _write_origin(draft_folder, replace(offer, files=files))
         folder.parent.mkdir(parents=True, exist_ok=True)
         if offer.owner not in os.listdir(self._site_folder / DELIVERED):  # the file system ignores the case
             raise OSError(errno.EEXIST, f"the models of another user are in the folder for {offer.owner}")
-        rename(origin.parent, folder)
+        rename(draft_folder, folder)
         for parent in folder.parents[:4]:
             sync_folder(parent)
 
+    def _correct_future_times(self, offer: Offer) -> None:
+        """Let a new offer take precedence over the models whose times lie in the future.
+
+        A hub keeps its own times in order, but one that was set up again does not know the earlier ones.
+        """
+        limit = time.time() + _AHEAD_S
+        if offer.submitted > limit:
+            return
+        ahead = [(folder, each) for folder, each in self._stored_beside(offer) if each.submitted > limit]
+        for place, (folder, stored) in enumerate(reversed(ahead), 1):
+            _write_origin(folder, replace(stored, submitted=offer.submitted - place / 1000))
+
+    def _stored_beside(self, offer: Offer) -> list[tuple[Path, Offer]]:
+        """Return the folders and the origins of the models with an offer's name, the oldest first."""
+        found = []
+        for folder in self.folder_of(offer).parent.glob("run-*"):
+            with suppress(CommandError):  # a folder of a later format is neither used nor deleted
+                stored = _read_origin(folder)
+                if stored is not None:
+                    found.append((folder, stored))
+        return sorted(found, key=lambda each: each[1].age_order)
+
     def update_newest(self, offer: Offer) -> None:
         """Name the newest of the models with an offer's submitter and name, and delete the oldest ones."""
-        orders = {}
-        for file in self.folder_of(offer).parent.glob(f"run-*/{_ORIGIN}"):
-            with suppress(ValueError, TypeError, CommandError):  # such a folder is neither used nor deleted
-                stored = from_mapping(Offer, checked_content(json.loads(file.read_bytes()), file))
-                orders[file.parent] = stored.age_order
-        folders = sorted(orders, key=orders.__getitem__)
+        folders = [folder for folder, _ in self._stored_beside(offer)]
         if folders:
             set_newest_model(folders[-1])
         for folder in folders[:-KEPT_MODELS]:
-            self._drafts.mkdir(exist_ok=True)
             discarded = self._drafts / f"old-{folder.name}"
-            rename(folder, discarded)  # no half model keeps its name
-            delete_folder(discarded)
+            try:
+                self._drafts.mkdir(exist_ok=True)
+                rename(folder, discarded)  # no half model keeps its name
+                delete_folder(discarded)
+            except OSError as error:
+                logger.warning("the old model %s cannot be deleted: %s", folder, explain(error))
 
     def remove_drafts_except(self, keys: Collection[str]) -> None:
         """Delete the downloads of all offers with other keys."""
         for folder in self._drafts.glob("*"):
             if folder.name not in keys:
                 shutil.rmtree(folder, ignore_errors=True)
+
+
+def _read_origin(folder: Path) -> Offer | None:
+    """Return the offer that a model's folder has stored, or None if that file is missing or damaged."""
+    file = folder / _ORIGIN
+    try:
+        return from_mapping(Offer, checked_content(json.loads(file.read_bytes()), file))
+    except (OSError, ValueError, TypeError):
+        return None
+
+
+def _write_origin(folder: Path, offer: Offer) -> None:
+    replace_text(folder / _ORIGIN, json.dumps({"format": FORMAT, **asdict(offer)}, indent=1))
+
+
+def _matches(file: Path, expected: OfferedFile) -> bool:
+    try:
+        return OfferedFile.of(file) == expected
+    except OSError:
+        return False
+
+
+def _is_json(file: Path) -> bool:
+    try:
+        json.loads(file.read_bytes())
+    except (OSError, ValueError):
+        return False
+    return True

@@ -7,7 +7,7 @@ import logging
 import shutil
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import CallerError, HandlerError
@@ -52,6 +52,10 @@ class _Incoming:
 
     offer: Offer
     receipt: Receipt
+    #: the missing and changed files of the site's copy; None until it has looked for a copy
+    damaged: list[str] | None = None
+    #: see `Receipt.in_use`
+    in_use: str = ""
     #: True once the run's submission is downloaded and verified
     has_submission: bool = False
     #: the settings with which the run was judged, and the result
@@ -87,7 +91,7 @@ class ModelReceiver:
     @property
     def receipts(self) -> dict[str, Receipt]:
         """The value of `CheckIn.receipts`."""
-        return {key: each.receipt for key, each in self._incoming.items()}
+        return {key: replace(each.receipt, in_use=each.in_use) for key, each in self._incoming.items()}
 
     @property
     def unfinished_runs(self) -> list[int]:
@@ -98,6 +102,10 @@ class ModelReceiver:
             if each.receipt.state not in (STORED, REFUSED)
         ]
 
+    def check_models(self) -> None:
+        """Warn about each damaged model in use. The site calls this when it starts."""
+        self._models.warn_about_damage()
+
     def set_offers(self, offers: Sequence[Offer]) -> None:
         """Take the offers of the hub's orders, and forget all others."""
         if offers == self._offers:
@@ -107,8 +115,17 @@ class ModelReceiver:
         self._incoming = {}
         for offer in offers:
             known = before.get(offer.key)
-            self._incoming[offer.key] = known if known and known.offer == offer else _new_incoming(offer)
+            if known is None or known.offer != offer:
+                known = _new_incoming(offer)
+                if known.receipt.state != REFUSED:  # its names are safe as paths
+                    self._update_model_in_use(known)
+            self._incoming[offer.key] = known
         self._models.remove_drafts_except(self._incoming.keys())
+
+    def _update_model_in_use(self, incoming: _Incoming) -> None:
+        """Find the model that predicts under an offer's name. A damaged copy of the offer does not count."""
+        key = self._models.key_in_use(incoming.offer)
+        incoming.in_use = "" if incoming.damaged and key == incoming.offer.key else key
 
     def follow_decisions(self, settings: DeviceSettings) -> None:
         """Update the receipts after a change of the rules or a decision of the owner, without the hub."""
@@ -133,14 +150,21 @@ class ModelReceiver:
             if receipt.reason and receipt != incoming.receipt:
                 _warn(incoming.offer, receipt.reason)
             incoming.receipt = receipt
+            self._update_model_in_use(incoming)
 
     def _advance(self, incoming: _Incoming, settings: DeviceSettings, *, may_download: bool) -> Receipt:
         """Take the next steps of one offer, as far as they are possible now."""
         offer = incoming.offer
-        if not self._models.folder_of(offer).exists():
+        has_copy = self._models.folder_of(offer).exists()
+        if incoming.damaged is None:
+            incoming.damaged = self._models.damaged_files(offer) if has_copy else []
+        is_new = not self._models.is_stored(offer) or bool(incoming.damaged)
+        if is_new:
             if not incoming.has_submission:
                 if not (may_download and self._download_files(offer, [SUBMISSION], settings)):
                     return Receipt(FETCHING)
+                if has_copy:
+                    self._models.reuse_stored_files(offer)
                 incoming.has_submission = True
             refusal = self._verdict(incoming, settings)
             if refusal is None:
@@ -153,7 +177,8 @@ class ModelReceiver:
                 return Receipt(FETCHING)
             if not self._complete(incoming, settings):
                 return Receipt(FETCHING)
-        if self._record.record_delivery(offer):
+            incoming.damaged = []
+        if self._record.record_delivery(offer, is_new=is_new):
             folder = self._models.folder_of(offer)
             logger.info("the model of run %d of %s is in %s", offer.number, offer.owner, folder)
         self._models.update_newest(offer)
@@ -175,7 +200,8 @@ class ModelReceiver:
         if not (isinstance(description, dict) and names_same_code(description, submitted)):
             raise ValueError(f"{PREDICTOR} describes another model than that of the run")
         is_trusted = self._record.trusts_code(incoming.run, incoming.submission, incoming.judged)
-        if value_at(description, "schema", "reconstructs"):
+        is_calibrated = self._models.draft_of(incoming.offer, CALIBRATION).exists()
+        if value_at(description, "schema", "reconstructs") and not is_calibrated:
             if incoming.calibrating is None:
                 incoming.calibrating = Calibrating(self._record.folder, self._login_files)
                 draft = self._models.draft_of(incoming.offer, PREDICTOR).parent

@@ -333,11 +333,14 @@ class SiteRecord(Record):
             known = self._runs.get((run.number, run.owner, submission.digest))
         return use.signed and use.code_digest in ("", known.trusted_digest if known else "")
 
-    def record_delivery(self, offer: Offer) -> bool:
-        """Record that the site has stored an offered model. Return False if the record has that already."""
+    def record_delivery(self, offer: Offer, *, is_new: bool = False) -> bool:
+        """Record that the site has stored an offered model. Return False if the record has that already.
+
+        With `is_new`, the site has just judged the model, as after a rollback, which deserves another line.
+        """
         with self._up_to_date():
             known = self._runs.get((offer.number, offer.owner, offer.digest))
-        if known is not None and (known.delivered or known.state in _DENIALS):
+        if known is not None and ((known.delivered and not is_new) or known.state in _DENIALS):
             return False
         checksums = [f"{name} {each.sha256}" for name, each in offer.files.items() if name in WEIGHT_FILES]
         reason = f"as {offer.name}, with the SHA-256 of {', '.join(checksums)}"

@@ -5,8 +5,10 @@ from __future__ import annotations
 import hashlib
 import json
 import sys
+import time
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -18,12 +20,13 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import CallerError
 from roleml.hub.at_hub.delivery import describe_state
 from roleml.hub.at_hub.download_turns import MOST_TURNS, STALLED_S, DownloadTurns
+from roleml.hub.at_hub.store import Folder, stored_state
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.deliverable import require_deliverable
 from roleml.hub.at_user.packing import Draft, read_submission
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
-from roleml.hub.common.delivery import REFUSED, Receipt
+from roleml.hub.common.delivery import REFUSED, STORED, Receipt
 from roleml.hub.common.messages import HUB_ROLE, Activity, Assignment, Overview
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.site_use import Use
@@ -34,6 +37,7 @@ from roleml.hub.site_rules.policy import judge_run
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.ui.owner_pages import confirmation_page
+from roleml.runs.newest_model import newest_model_in
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError
 from tests.actors import wait_until
@@ -122,6 +126,10 @@ class Nights:
 
     def shows(self, number, text):
         wait_until(lambda: text in self.delivery(number))
+
+    def uses(self, name, number):
+        folder = self.place.folder / name / "delivered/alice/wear"
+        wait_until(lambda: newest_model_in(folder).name.startswith(f"run-{number}-"))
 
     def models(self, name):
         files = (self.place.folder / name).glob("delivered/alice/wear/*/model.npz")
@@ -512,6 +520,128 @@ def test_the_model_in_use_is_the_submitters_own_for_those_sites_and_follows_a_ro
     assert [in_use(place.alice, devices=each) for each in (".*", "north")] == [1, 1]
     checksum = hashlib.sha256((trained / "model.npz").read_bytes()).hexdigest()
     assert place.alice.get_model_in_use("wear", ".*", []).checksum == checksum
+
+
+def test_a_rollback_reaches_sites_that_have_the_model_that_are_off_and_that_are_new(study, place):
+    study.train()
+    record, _ = study.join("west")
+    _, actor = study.join("east")
+    study.shows(1, "stored on 2 of 3")
+    study.shows(study.train(), "stored on 2 of 3")
+    actor.stop()
+    place.alice.deliver_run(1)
+    study.uses("west", 1)
+    study.uses("east", 2)
+    place.restart()
+    for name in ("east", "late"):
+        study.join(name)
+        study.uses(name, 1)
+    study.shows(1, "the model wear is stored on 3 of 4 sites; 1 ")
+    assert [each.number for each in record.lines() if each.event == "delivered"] == [1, 2, 1]
+    study.uses("west", study.train())
+
+
+def test_a_site_judges_a_stored_model_again(study, place):
+    study.train()
+    record, _ = study.join("west")
+    study.uses("west", 1)
+    study.uses("west", study.train())
+    study.settings["west"] = replace(study.settings["west"], signed_only=True)
+    place.alice.deliver_run(1)
+    study.shows(1, "1 refused (it only takes signed runs")
+    study.settings["west"] = replace(study.settings["west"], signed_only=False, approve=True)
+    study.shows(1, "1 not approved yet")
+    study.uses("west", 2)
+    record.approve("1")
+    study.uses("west", 1)
+
+
+def test_a_site_of_1_1_0_follows_a_rollback_if_it_downloads_and_is_named_otherwise(study, place):
+    def store(role, *, downloads):
+        (offer,) = place.check_in(role, receipts={}).offers
+        if downloads:
+            request = {"key": offer.key, "name": "model.npz", "offset": 0, "nbytes": 2}
+            role.call(HUB_ROLE, "read-delivery", request)
+        place.check_in(role, receipts={offer.key: Receipt(STORED)})
+        return offer
+
+    study.train()
+    store(place.north, downloads=True)
+    study.train()
+    later = store(place.north, downloads=True)
+    place.alice.deliver_run(1)
+    store(place.north, downloads=False)
+    assert store(place.dave, downloads=True).submitted > later.submitted  # by which it sorts
+    study.shows(1, "stored on 2 of 2 sites, and in use on 1; 1 not using it (needs RoleML 1.2.0 or later")
+
+
+def test_only_a_finished_run_with_an_intact_model_is_delivered_by_its_submitter_or_an_admin(study, place):
+    def refusal(user, number):
+        with pytest.raises(CommandError) as caught:
+            user.deliver_run(number)
+        return str(caught.value)
+
+    for _ in range(3):
+        study.train()
+    (place.folder / "runs/1/model.npz").write_bytes(b"other")
+    assert "model.npz in the run's folder at the hub has changed" in refusal(place.alice, 1)
+    assert refusal(place.bob, 2) == "bob has no run 2"
+    assert "its state is: running" in refusal(place.alice, study.begin())
+    assert in_use(place.alice) == 3
+    place.check_in(place.hub.roles["machine"])
+    place.carol.delete_run(1)
+    assert sorted(file.stem for file in place.folder.glob("deliverable/*")) == ["2", "3"]
+    place.settings = replace(place.settings, users=["bob"])
+    assert "its submitter alice was removed" in refusal(place.carol, 2)
+
+
+def test_a_later_model_wins_after_a_night_with_a_clock_that_was_ahead(study, place, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("roleml.hub.at_hub.role.time", SimpleNamespace(time=lambda: time.time() + 30 * 86400))
+        place.restart()
+        study.train()
+        (first,) = place.check_in(place.north, receipts={}).offers
+        study.join("west")
+        study.uses("west", 1)
+        place.check_in(place.hub.roles["machine"])
+        place.carol.delete_run(1)  # so that only the hub's memory of the time remains
+    place.restart()
+    study.uses("west", study.train())
+    (second,) = place.check_in(place.north, receipts={}).offers
+    assert second.submitted > first.submitted
+
+
+@pytest.mark.parametrize("name", ["model.npz", "predictor.json", "delivery.json"])
+def test_a_site_fetches_a_damaged_model_again_when_it_starts(study, place, name):
+    study.train()
+    _, actor = study.join("west")
+    study.shows(1, "stored on 1 of 2")
+    actor.stop()
+    (file,) = place.folder.glob(f"west/delivered/alice/wear/*/{name}")
+    content = file.read_bytes()
+    file.write_bytes(content[: len(content) // 2])
+    study.join("west")
+    wait_until(lambda: file.read_bytes() == content)
+
+
+def test_a_delivery_that_1_1_0_has_stored_keeps_its_receipts_and_can_be_returned_to(study, place):
+    study.train()
+    place.check_in(place.dave, receipts={})
+    wait_until(lambda: "dave" in stored_state(Folder(place.folder / "queue")).devices)
+    place.hub.stop()
+    (folder,) = place.folder.glob("deliveries/*")
+    stored = json.loads((folder / "offer.json").read_text())
+    del stored["is_repeated"]
+    (folder / "offer.json").write_text(json.dumps(stored))
+    (folder / "receipts.jsonl").unlink(missing_ok=True)
+    (folder / "receipts.json").write_text('{"dave": {"state": "stored", "reason": ""}}')
+    (place.folder / "deliverable/1.submission").unlink()
+    place.start_hub()
+    study.shows(1, "the model wear is stored on 1 of 2 sites; 1 ")
+    study.train()
+    place.alice.deliver_run(1)
+    study.join("late")
+    study.uses("late", 1)
 
 
 def test_a_run_that_was_submitted_before_a_rollback_is_held_back_until_it_is_released(study, place):

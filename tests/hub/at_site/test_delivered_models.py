@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import json
+import time
 from dataclasses import replace
 from itertools import permutations
 from pathlib import Path
@@ -56,6 +58,43 @@ def test_the_first_run_of_a_hub_that_was_set_up_again_is_the_newest(tmp_path):
     store(tmp_path, offer_of(40))
     store(tmp_path, offer_of(1, submitted=50.0))
     assert newest(tmp_path) == 1
+
+
+def test_a_hub_that_was_set_up_again_wins_over_models_from_the_future(tmp_path):
+    now = time.time()
+    store(tmp_path, offer_of(39, submitted=now - 100))
+    store(tmp_path, offer_of(40, submitted=now + 30 * 86400))
+    store(tmp_path, offer_of(41, submitted=now + 30 * 86400 + 1))
+    assert newest(tmp_path) == 41
+    store(tmp_path, offer_of(1, submitted=now))
+    store(tmp_path, offer_of(2, submitted=now + 1))
+    assert (newest(tmp_path), kept(tmp_path)) == (2, [1, 2, 41])
+
+
+def test_an_old_model_that_cannot_be_deleted_causes_only_a_warning(tmp_path, monkeypatch, caplog):
+    rename = delivered_models.rename
+
+    def as_on_an_overlay(source, target):
+        if source.name.startswith("run-1-"):
+            raise OSError(errno.EXDEV, "Invalid cross-device link")
+        rename(source, target)
+
+    store(tmp_path, offer_of(1))
+    monkeypatch.setattr(delivered_models, "rename", as_on_an_overlay)
+    for number in range(2, 6):
+        store(tmp_path, offer_of(number))
+    assert (newest(tmp_path), kept(tmp_path)) == (5, [1, 3, 4, 5])
+    assert "cannot be deleted" in caplog.text
+
+
+def test_a_damaged_model_in_use_is_reported_without_a_hub(tmp_path, caplog):
+    models = DeliveredModels(tmp_path)
+    store(tmp_path, offer_of(1))
+    models.warn_about_damage()
+    assert not caplog.text
+    (models.folder_of(offer_of(1)) / "model.npz").write_text("2")
+    models.warn_about_damage()
+    assert "is damaged (model.npz)" in caplog.text
 
 
 def test_pruning_leaves_other_names_users_and_personal_models(tmp_path):
