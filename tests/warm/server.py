@@ -56,7 +56,7 @@ ROLEML_MODULES = [
     "roleml.experiments.checks.files",
     "roleml.experiments.checks.runs",
     "roleml.experiments.short_form.expansion",
-    "roleml.federated",
+    "roleml.federated.training",
     "roleml.hub.at_hub.program",
     "roleml.hub.at_site.program",
     "roleml.hub.execution.process",

@@ -1,7 +1,7 @@
-"""A network of scikit-learn, for small datasets and for machines without torch.
+"""The model `mlp`: a small network for tables and series, and for machines without torch.
 
-This file makes the steps of the training itself, with the arithmetic of `partial_fit`. That method spends
-most of a small step on checks, and has no public way to save or reset the momentum.
+It has the weights and takes the steps of scikit-learn's `partial_fit`, but imports that package only when
+somebody asks for the estimator.
 """
 
 from __future__ import annotations
@@ -9,23 +9,29 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
+from numbers import Integral, Real
 from typing import Any, ClassVar
 
 import numpy as np
 import numpy.typing as npt
-from scipy.special import expit
-from sklearn.neural_network import MLPClassifier, MLPRegressor
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.data_errors import label_message, width_message
 from roleml.library.models.observed import Observe, ObservedBatch
+from roleml.library.models.perceptron import (
+    Array,
+    Perceptron,
+    as_estimator,
+    backpropagate,
+    class_probabilities,
+    cross_entropy,
+    expit,
+    forward,
+    initial_weights,
+)
 from roleml.library.models.relative_windows import RelativeWindows
 from roleml.shared.errors import option_error
 
-Array = npt.NDArray[Any]
-
-EPSILON = np.finfo(np.float32).eps
 #: the largest norm of a regression's gradient; the squared error of an outlier would make the weights diverge
 _LARGEST_GRADIENT = 1.0
 
@@ -98,26 +104,48 @@ class MLPClassifierModel:
             self.__scale = np.array((0.0, 1.0) if scale is None else scale, float)
         self.n_features = n_features
         self.n_classes = n_classes
-        # a copy, as it takes scikit-learn several times as long to make an estimator
-        self._estimator = copy.deepcopy(
-            _new_estimator(n_features, n_classes, tuple(hidden), momentum, l2, seed % 2**32, task)
-        )
-        self._estimator.learning_rate_init = lr
+        if isinstance(hidden, Iterable):
+            hidden = list(hidden)
+        _check_settings(n_features, n_classes, hidden, momentum, l2)
+        self.__seed = seed % 2**32
+        outputs = 1 if task == "classification" and n_classes == 2 else n_classes
+        weights, biases = initial_weights([n_features, *hidden, outputs], self.__seed)
+        self.__network = Perceptron(weights, biases, lr, momentum, l2)
         if task != "regression" and (relative or bottleneck):
             raise option_error("relative" if relative else "bottleneck", "is for a regression; remove it")
         if relative:
             self.__relative = RelativeWindows(**relative)
-            self._estimator.coefs_[-1][...] = 0
-            self._estimator.intercepts_[-1][...] = 0
+            self.__network.coefs_[-1][...] = 0
+            self.__network.intercepts_[-1][...] = 0
         if bottleneck and len(hidden) > 1:
             self.__linear_layer = 1 + int(np.argmin(hidden))
         #: the last change of each parameter; None before the first step
         self._velocities: list[Array] | None = None
 
+    @property
+    def _estimator(self) -> Any:
+        """The scikit-learn estimator with this model's weights and settings. Changes to it take effect."""
+        if isinstance(self.__network, Perceptron):
+            n_classes = self.n_classes if self.__task == "classification" else None
+            self.__network = as_estimator(self.__network, n_classes, self.__seed)
+        return self.__network
+
+    @_estimator.setter
+    def _estimator(self, estimator: Any) -> None:
+        self.__network = estimator
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return the attributes for a pickle, which has the estimator, as every release expects."""
+        state = dict(vars(self))
+        if state.pop("_MLPClassifierModel__network", None) is not None:
+            state["_estimator"] = self._estimator
+        return state
+
     def __setstate__(self, state: Mapping[str, Any]) -> None:
         """Restore a pickled model. Older pickles have the SGD momentum in scikit-learn's optimiser."""
         optimizer = getattr(state["_estimator"], "_optimizer", None)
         vars(self).update({"_velocities": getattr(optimizer, "velocities", None), **state})
+        self.__network = vars(self).pop("_estimator")
 
     def get_params(self) -> dict[str, Array]:
         """Return copies of all weights and biases."""
@@ -166,7 +194,7 @@ class MLPClassifierModel:
             ValueError: the data do not fit the model, or the weights are no longer finite.
         """
         if lr is None:
-            lr = self._estimator.learning_rate_init
+            lr = self.__network.learning_rate_init
         if not 0 <= lr < math.inf:
             raise option_error("lr", f"is {lr!r}; write a finite number that is not negative")
         loss = 0.0
@@ -186,7 +214,7 @@ class MLPClassifierModel:
         with np.errstate(over="ignore", invalid="ignore"):  # reported below
             loss, gradients = self.__loss_and_gradients(x, y)
             velocities = self._velocities or [np.zeros_like(param) for param in params]
-            momentum = self._estimator.momentum
+            momentum = self.__network.momentum
             self._velocities = [
                 momentum * velocity - lr * gradient
                 for velocity, gradient in zip(velocities, gradients, strict=True)
@@ -199,11 +227,11 @@ class MLPClassifierModel:
 
     def __loss_and_gradients(self, x: Array, y: Array) -> tuple[float, list[Array]]:
         """Return a batch's summed loss, and the gradients of its mean loss: all weights, then all biases."""
-        estimator = self._estimator
+        network = self.__network
         x, mean, deviation = self.__standardise(x)
-        inputs, z = _forward(estimator, x, self.__linear_layer)
+        inputs, z = forward(network, x, self.__linear_layer)
         if self.__task == "classification":
-            loss, delta = _cross_entropy(z, y)
+            loss, delta = cross_entropy(z, y)
         else:
             loss = self.__summed_loss(self.__outputs(z, mean, deviation), y)
             if self.__task == "multilabel":
@@ -213,9 +241,9 @@ class MLPClassifierModel:
             if self.__relative is not None:  # else an almost constant window would outweigh all others
                 delta *= deviation**2 / np.mean(deviation**2, axis=0)
         penalty = 0.0
-        if estimator.alpha:
-            penalty = estimator.alpha / 2 * sum(np.vdot(weight, weight) for weight in estimator.coefs_)
-        gradients = _backpropagate(estimator, inputs, delta.astype(z.dtype, copy=False), self.__linear_layer)
+        if network.alpha:
+            penalty = network.alpha / 2 * sum(np.vdot(weight, weight) for weight in network.coefs_)
+        gradients = backpropagate(network, inputs, delta.astype(z.dtype, copy=False), self.__linear_layer)
         if self.__task == "regression":
             norm = math.sqrt(sum(np.square(gradient, dtype=float).sum() for gradient in gradients))
             gradients = [gradient / max(norm / _LARGEST_GRADIENT, 1.0) for gradient in gradients]
@@ -286,16 +314,30 @@ class MLPClassifierModel:
             if self.n_classes == 1:
                 return self.scores(x)[:, 0]
             return self.scores(x)
-        return np.asarray(self._estimator.predict(self._flat(x)), dtype=np.int64)
+        classes = self.__probabilities(x)[:, : self.n_classes].argmax(axis=1)
+        return np.asarray(classes, dtype=np.int64)
 
     def scores(self, x: Array) -> Array:
         """Return the probabilities of the classes, or the predicted numbers, of shape `(b, n_classes)`."""
         if self.__task != "classification":
             x, mean, deviation = self.__standardise(self._flat(x))
-            return self.__outputs(_forward(self._estimator, x, self.__linear_layer)[1], mean, deviation)
-        probabilities: Array = self._estimator.predict_proba(self._flat(x)).astype(np.float64)
+            return self.__outputs(forward(self.__network, x, self.__linear_layer)[1], mean, deviation)
+        probabilities: Array = self.__probabilities(x).astype(np.float64)
         probabilities /= probabilities.sum(axis=1, keepdims=True)  # float32 rows add up to 1 only roughly
         return probabilities
+
+    def __probabilities(self, x: Array) -> Array:
+        """Return the probabilities of the classes in float32. Raises ValueError if `x` does not fit."""
+        x = self._flat(x)
+        self.__check_samples(x, None)
+        return class_probabilities(forward(self.__network, x)[1])
+
+    def __check_samples(self, x: Array, data: Any) -> None:
+        """Raise ValueError if a flat batch from `data` has another width, or a value that is not finite."""
+        if x.shape[1] != self.n_features:
+            raise ValueError(width_message(x.shape[1], self.n_features, data, "'n_features'"))
+        if not np.isfinite(x).all():
+            raise ValueError("a sample has NaN, or a number too large for float32; replace such values")
 
     def _validate_batch(self, x: Array, y: Array, data: Any) -> tuple[Array, Array]:
         """Return a batch with flattened samples and reshaped labels. Raises ValueError if it does not fit.
@@ -309,10 +351,7 @@ class MLPClassifierModel:
             y = self.__as_rows(y)
         if len(x) != len(y):
             raise ValueError(f"a batch needs as many labels as samples, but has {len(y)} for {len(x)}")
-        if x.shape[1] != self.n_features:
-            raise ValueError(width_message(x.shape[1], self.n_features, data, "'n_features'"))
-        if not np.isfinite(x).all():
-            raise ValueError("a sample has NaN, or a number too large for float32; replace such values")
+        self.__check_samples(x, data)
         if self.__task != "classification":
             return x, y
         unknown = y[(y < 0) | (y >= self.n_classes)]
@@ -344,63 +383,27 @@ class MLPClassifierModel:
 
     def _parameters(self) -> dict[str, Array]:
         """Return the model's own arrays, not copies, under the names `weight_<layer>` and `bias_<layer>`."""
-        weights = {f"weight_{i}": array for i, array in enumerate(self._estimator.coefs_)}
-        return weights | {f"bias_{i}": array for i, array in enumerate(self._estimator.intercepts_)}
+        weights = {f"weight_{i}": array for i, array in enumerate(self.__network.coefs_)}
+        return weights | {f"bias_{i}": array for i, array in enumerate(self.__network.intercepts_)}
 
     def _flat(self, x: Array) -> npt.NDArray[np.float32]:
         """Return a batch as a float32 matrix with one row for each sample."""
         return np.asarray(x, dtype=np.float32).reshape(len(x), -1)
 
 
-def _forward(estimator: Any, x: Array, linear_layer: int | None = None) -> tuple[list[Array], Array]:
-    """Run a perceptron on the batch `x`. Return each layer's inputs, and the last layer's raw outputs.
-
-    The inputs of the layer with the number `linear_layer` have no activation.
-    """
-    inputs = list[Array]()
-    z = x
-    for weight, bias in zip(estimator.coefs_, estimator.intercepts_, strict=True):
-        inputs.append(z if len(inputs) in (0, linear_layer) else np.maximum(z, 0))
-        z = inputs[-1] @ weight + bias
-    return inputs, z
-
-
-def _cross_entropy(logits: Array, y: Array) -> tuple[float, Array]:
-    """Return a batch's summed cross entropy for the labels `y`, and its gradient with respect to `logits`."""
-    if logits.shape[1] == 1:  # two classes have one output
-        outputs = expit(logits)
-        one_hot = y[:, None] == 1
-        likelihoods = np.where(one_hot, outputs, 1 - outputs)
-    else:
-        outputs = np.exp(logits - logits.max(axis=1, keepdims=True))
-        one_hot = y[:, None] == np.arange(logits.shape[1])
-        outputs /= outputs.sum(axis=1, keepdims=True)
-        likelihoods = outputs[one_hot]
-    return -np.log(np.clip(likelihoods, EPSILON, 1 - EPSILON)).sum(dtype=np.float64), outputs - one_hot
-
-
-def _backpropagate(
-    estimator: Any, inputs: list[Array], delta: Array, linear_layer: int | None = None
-) -> list[Array]:
-    """Return a perceptron's mean gradients for a batch: those of all weights, then of all biases.
-
-    `inputs` has each layer's inputs. `delta` is the loss's gradient with respect to the last layer's outputs.
-    """
-    weights = estimator.coefs_
-    l2 = estimator.alpha
-    size = len(delta)
-    weight_gradients = list[Array]()
-    bias_gradients = list[Array]()
-    for layer in reversed(range(len(weights))):
-        gradient = inputs[layer].T @ delta
-        gradient += l2 * weights[layer]
-        weight_gradients.insert(0, gradient / size)
-        bias_gradients.insert(0, delta.sum(axis=0) / size)
-        if layer:
-            delta = delta @ weights[layer].T
-            if layer != linear_layer:
-                delta[inputs[layer] == 0] = 0
-    return weight_gradients + bias_gradients
+def _check_settings(
+    n_features: int, n_classes: int, hidden: Sequence[int], momentum: float, l2: float
+) -> None:
+    """Raise ValueError for arguments that give no network that can be trained."""
+    for name, count in {"n_features": n_features, "n_classes": n_classes}.items():
+        if not (isinstance(count, Integral) and count > 0):
+            raise option_error(name, f"is {count!r}; write a whole number of at least 1")
+    if not (isinstance(hidden, Iterable) and all(isinstance(each, Integral) and each > 0 for each in hidden)):
+        raise option_error("hidden", f"is {hidden!r}; write the width of each hidden layer, such as [64, 32]")
+    if not (isinstance(momentum, Real) and 0 <= momentum <= 1):
+        raise option_error("momentum", f"is {momentum!r}; write a number from 0 to 1")
+    if not (isinstance(l2, Real) and 0 <= l2 < math.inf):
+        raise option_error("l2", f"is {l2!r}; write a finite number that is not negative")
 
 
 def _as_labels(y: Any) -> Array:
@@ -416,33 +419,3 @@ def _as_labels(y: Any) -> Array:
             f"{labels.shape}; if they have a column for each class, pass y.argmax(axis=1)"
         )
     return labels.reshape(-1)
-
-
-@lru_cache(maxsize=4)
-def _new_estimator(
-    n_features: int, n_classes: int, hidden: tuple[int, ...], momentum: float, l2: float, seed: int, task: str
-) -> Any:
-    """Return a scikit-learn perceptron with initial weights. The result is cached, so copy it.
-
-    Scikit-learn draws the weights with the first data, so the perceptron is fitted to one sample of zeros.
-    """
-    if task == "classification":
-        estimator_class = MLPClassifier
-    else:
-        estimator_class = MLPRegressor
-    estimator = estimator_class(
-        hidden_layer_sizes=hidden,
-        solver="sgd",
-        alpha=l2,
-        momentum=momentum,
-        random_state=seed,
-        learning_rate_init=float(np.finfo(np.float64).tiny),  # so that this step changes nothing
-    )
-    blank = np.zeros((1, n_features), dtype=np.float32)
-    if task == "classification":
-        estimator.partial_fit(blank, np.zeros(1, dtype=np.int64), classes=np.arange(n_classes))
-    else:
-        target_shape = (1, n_classes) if n_classes > 1 else (1,)
-        estimator.partial_fit(blank, np.zeros(target_shape, np.float32))
-    vars(estimator).pop("_optimizer", None)  # only to save memory: its velocities are as large as the weights
-    return estimator

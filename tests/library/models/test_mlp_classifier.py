@@ -5,7 +5,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from sklearn.neural_network import MLPClassifier
+from sklearn.neural_network import MLPClassifier, MLPRegressor
 
 from roleml.library.data.builtin.digits import DigitsDataset, combine
 from roleml.library.data.generic.views import DatasetViewFactory
@@ -260,6 +260,61 @@ def test_the_training_is_that_of_scikit_learn(
         np.testing.assert_allclose(own, other, rtol=1e-5, atol=1e-7)
 
 
+@pytest.mark.parametrize("hidden", [(), (6, 4)])
+@pytest.mark.parametrize(
+    ("task", "outputs"),
+    [("classification", 2), ("classification", 3), ("regression", 1), ("regression", 2), ("multilabel", 2)],
+)
+def test_the_initial_weights_are_those_of_scikit_learn_bit_for_bit(task, outputs, hidden):
+    options = {"solver": "sgd", "random_state": 7, "learning_rate_init": 1e-300}
+    blank = np.zeros((1, 5), np.float32)
+    if task == "classification":
+        theirs = MLPClassifier(hidden, **options).partial_fit(blank, [0], classes=np.arange(outputs))
+    else:
+        targets = np.zeros((1, outputs) if outputs > 1 else 1, np.float32)
+        theirs = MLPRegressor(hidden_layer_sizes=hidden, **options).partial_fit(blank, targets)
+    weights = MLPClassifierModel(5, outputs, hidden=hidden, seed=7, task=task).get_params()
+    for own, other in zip(weights.values(), theirs.coefs_ + theirs.intercepts_, strict=True):
+        np.testing.assert_array_equal(own, other, strict=True)
+
+
+@pytest.mark.parametrize("classes", [1, 2, 3])
+def test_the_estimator_has_the_models_weights_predictions_and_settings(classes):
+    model = MLPClassifierModel(5, classes, hidden=(4,))
+    data = batches(classes=classes)
+    model.train(data)
+    estimator = model._estimator
+    assert type(estimator) is MLPClassifier
+    model.train(data)
+    x = np.random.default_rng(0).normal(size=(50, 5)).astype(np.float32)
+    np.testing.assert_array_equal(model.predict(x), estimator.predict(x))
+    np.testing.assert_allclose(model.scores(x), estimator.predict_proba(x), atol=1e-6)
+    before = model.get_params()
+    estimator.learning_rate_init = 0.0
+    model.train(data)
+    np.testing.assert_equal(model.get_params(), before)
+
+
+def test_a_pickle_has_the_estimator_that_released_versions_expect():
+    state = small().__getstate__()
+    assert type(state["_estimator"]) is MLPClassifier
+    assert b"perceptron.Perceptron" not in pickle.dumps(state, protocol=0).replace(b"\n", b".")
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"hidden": 4}, {"hidden": [4, 0]}, {"momentum": 1.5}, {"l2": -1}, {"n_features": 0}]
+)
+def test_a_setting_that_gives_no_network_is_named(wrong):
+    with pytest.raises(ValueError, match=f"'{next(iter(wrong))}' is "):
+        MLPClassifierModel(**wrong)
+
+
+@pytest.mark.parametrize(("x", "text"), [([[np.nan] * 5], "has NaN"), ([[1.0] * 4], "needs 5 numbers")])
+def test_samples_that_do_not_fit_get_no_prediction(x, text):
+    with pytest.raises(ValueError, match=text):
+        small().predict(np.array(x))
+
+
 def test_a_pickled_model_keeps_its_momentum_also_if_scikit_learn_had_it() -> None:
     model, earlier = small(momentum=0.9), MLPClassifierModel.__new__(MLPClassifierModel)
     options = {"hidden_layer_sizes": (4,), "learning_rate_init": 0.5, "momentum": 0.9, "alpha": 0.0}
@@ -304,7 +359,7 @@ def test_each_sample_needs_a_label(samples: int, labels: int) -> None:
 
 
 def test_a_new_model_keeps_no_velocities() -> None:
-    """It has its weights, and scikit-learn has a copy of them."""
+    """Its pickle has its weights, and the best ones that scikit-learn keeps."""
     model = MLPClassifierModel(784)
     assert len(pickle.dumps(model)) < 2.5 * sum(each.nbytes for each in model.get_params().values())
 

@@ -1,0 +1,138 @@
+"""The weights and the arithmetic of the model `mlp`, in NumPy alone.
+
+They equal those of scikit-learn's perceptrons, whose import would double a small device's time and memory.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+Array = npt.NDArray[Any]
+
+EPSILON = np.finfo(np.float32).eps
+
+
+@dataclass
+class Perceptron:
+    """A network's weights and SGD settings. With scikit-learn's names, an estimator can take its place."""
+
+    coefs_: list[Array]
+    intercepts_: list[Array]
+    learning_rate_init: float
+    momentum: float
+    alpha: float
+
+
+def initial_weights(widths: Sequence[int], seed: int) -> tuple[list[Array], list[Array]]:
+    """Draw the weights and the biases for layers of these widths, as scikit-learn does (Glorot uniform)."""
+    random = np.random.RandomState(seed)
+    weights = []
+    biases = []
+    for fan_in, fan_out in itertools.pairwise(widths):
+        bound = np.sqrt(6.0 / (fan_in + fan_out))
+        weights.append(random.uniform(-bound, bound, (fan_in, fan_out)).astype(np.float32))
+        biases.append(random.uniform(-bound, bound, fan_out).astype(np.float32))
+    return weights, biases
+
+
+def forward(network: Perceptron, x: Array, linear_layer: int | None = None) -> tuple[list[Array], Array]:
+    """Run a perceptron on the batch `x`. Return each layer's inputs, and the last layer's raw outputs.
+
+    The inputs of the layer with the number `linear_layer` have no activation.
+    """
+    inputs = list[Array]()
+    z = x
+    for weight, bias in zip(network.coefs_, network.intercepts_, strict=True):
+        inputs.append(z if len(inputs) in (0, linear_layer) else np.maximum(z, 0))
+        z = inputs[-1] @ weight + bias
+    return inputs, z
+
+
+def expit(logits: Array) -> Array:
+    """Return the logistic function of `logits`, in their dtype."""
+    with np.errstate(over="ignore"):  # infinity gives the right result, which is 0
+        odds_against = np.exp(-logits, dtype=np.float64).astype(logits.dtype, copy=False)
+    return np.asarray(1 / (1 + odds_against))
+
+
+def class_probabilities(logits: Array) -> Array:
+    """Return a column for each class. Two classes have only one logit."""
+    if logits.shape[1] == 1:
+        positive = expit(logits)
+        return np.hstack([1 - positive, positive])
+    outputs: Array = np.exp(logits - logits.max(axis=1, keepdims=True))
+    outputs /= outputs.sum(axis=1, keepdims=True)
+    return outputs
+
+
+def cross_entropy(logits: Array, y: Array) -> tuple[float, Array]:
+    """Return a batch's summed cross entropy for the labels `y`, and its gradient with respect to `logits`."""
+    if logits.shape[1] == 1:  # two classes have one output
+        outputs = expit(logits)
+        one_hot = y[:, None] == 1
+        likelihoods = np.where(one_hot, outputs, 1 - outputs)
+    else:
+        outputs = class_probabilities(logits)
+        one_hot = y[:, None] == np.arange(logits.shape[1])
+        likelihoods = outputs[one_hot]
+    return -np.log(np.clip(likelihoods, EPSILON, 1 - EPSILON)).sum(dtype=np.float64), outputs - one_hot
+
+
+def backpropagate(
+    network: Perceptron, inputs: list[Array], delta: Array, linear_layer: int | None = None
+) -> list[Array]:
+    """Return a perceptron's mean gradients for a batch: those of all weights, then of all biases.
+
+    `inputs` has each layer's inputs. `delta` is the loss's gradient with respect to the last layer's outputs.
+    """
+    weights = network.coefs_
+    l2 = network.alpha
+    size = len(delta)
+    weight_gradients = list[Array]()
+    bias_gradients = list[Array]()
+    for layer in reversed(range(len(weights))):
+        gradient = inputs[layer].T @ delta
+        gradient += l2 * weights[layer]
+        weight_gradients.insert(0, gradient / size)
+        bias_gradients.insert(0, delta.sum(axis=0) / size)
+        if layer:
+            delta = delta @ weights[layer].T
+            if layer != linear_layer:
+                delta[inputs[layer] == 0] = 0
+    return weight_gradients + bias_gradients
+
+
+def as_estimator(network: Perceptron, n_classes: int | None, seed: int) -> Any:
+    """Return a fitted scikit-learn estimator that shares the arrays of `network`.
+
+    It is an `MLPClassifier`, or an `MLPRegressor` without `n_classes`. Fitting is the only public way to
+    make one, so it is fitted to one sample of zeros.
+    """
+    from sklearn.neural_network import MLPClassifier, MLPRegressor
+
+    *hidden, outputs = map(len, network.intercepts_)
+    estimator_class = MLPRegressor if n_classes is None else MLPClassifier
+    estimator = estimator_class(
+        hidden_layer_sizes=tuple(hidden),
+        solver="sgd",
+        alpha=network.alpha,
+        momentum=network.momentum,
+        random_state=seed,
+    )
+    blank = np.zeros((1, len(network.coefs_[0])), dtype=np.float32)
+    if n_classes is None:
+        target_shape = (1, outputs) if outputs > 1 else (1,)
+        estimator.partial_fit(blank, np.zeros(target_shape, np.float32))
+    else:
+        estimator.partial_fit(blank, np.zeros(1, dtype=np.int64), classes=np.arange(n_classes))
+    vars(estimator).pop("_optimizer", None)  # it has the velocities of that step
+    estimator.coefs_ = network.coefs_
+    estimator.intercepts_ = network.intercepts_
+    estimator.learning_rate_init = network.learning_rate_init
+    return estimator
