@@ -38,6 +38,8 @@ WorkingDirectory={folder}
 SyslogIdentifier=roleml-{command}
 # The program stops its child processes itself.
 KillMode=mixed
+# If the kernel kills a child for lack of memory, the program deals with that too.
+OOMPolicy=continue
 SuccessExitStatus=143
 # Try again after every failure, since the data may be mounted late.
 Restart=always

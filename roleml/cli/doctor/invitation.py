@@ -34,7 +34,7 @@ def examine_invitation(file: Path) -> Iterator[Finding]:
     broker = BrokerURL.parse(url, name)
     yield Finding("ok", "file", f"{file} is valid, and has the login of {name}")
     if settings.sandbox is not None:
-        yield _start_sandbox()
+        yield _start_sandbox(settings, file)
     warning, _, remedy = key_usage_warning(broker).partition("; ")
     if warning:
         yield Finding("warning", "certificate", warning, remedy)
@@ -57,8 +57,10 @@ def _read_settings(file: Path) -> DeviceSettings | HubSettings:
     return read_settings(DeviceSettings, file)
 
 
-def _start_sandbox() -> Finding:
-    obstacle = sandbox_obstacle()
+def _start_sandbox(settings: DeviceSettings | HubSettings, file: Path) -> Finding:
+    if isinstance(settings, HubSettings):
+        settings = settings.of_own_machine()
+    obstacle = sandbox_obstacle(settings, settings.own_folder, [str(file)])
     if obstacle:
         return Finding("error", "sandbox", "the sandbox cannot start, so this machine takes no run", obstacle)
     return Finding("ok", "sandbox", "bubblewrap starts a sandbox")

@@ -46,7 +46,7 @@ class Calibrating:
         self, draft: Path, run: Assignment, settings: DeviceSettings, trusted_code: Mapping[str, bytes] | None
     ) -> None:
         try:
-            obstacle = sandbox_obstacle() if settings.sandbox else ""
+            obstacle = sandbox_obstacle(settings, self._trials.parent, self._login_files)
             if obstacle:
                 raise ValueError(f"{CANNOT_START}: {obstacle}")
             self._trials.mkdir(exist_ok=True)

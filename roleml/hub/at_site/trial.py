@@ -96,7 +96,7 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
             f"run {id} was meant for a sandbox, but the site's file has lost that rule. Write it again, or "
             "let the site connect to its hub, so that it asks you anew"
         )
-    obstacle = sandbox_obstacle() if settings.sandbox else ""
+    obstacle = sandbox_obstacle(settings, device_folder, job.login_files)
     if obstacle:
         raise CommandError(f"the site does not try run {id}, since {CANNOT_START}: {obstacle}")
     (device_folder / "trials").mkdir(exist_ok=True)

@@ -100,7 +100,11 @@ class Sandbox:
     """The options of the rule `sandbox`, which the hub can have too."""
 
     read: Annotated[
-        list[str], Field(ListOf(Text("a path"), "paths"), "further files and folders that all runs may read")
+        list[str],
+        Field(
+            ListOf(Text("a path"), "paths"),
+            "further files and folders that all runs may read, and devices that they may use",
+        ),
     ] = field(default_factory=list)
 
 

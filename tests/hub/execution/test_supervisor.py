@@ -195,7 +195,9 @@ def test_a_process_has_a_successor_unless_it_has_finished_or_failed_by_its_own_f
 
 @pytest.mark.parametrize(
     ("code", "lives_s", "error"),
-    [(-9, 599, "its process died 5 times (SIGKILL)"), (0, 1, "its process died 5 times (exit code 0)"),
+    [(-9, 599, "its process died 5 times (SIGKILL, usually because memory ran out)"),
+     (137, 1, "its process died 5 times (SIGKILL, usually because memory ran out)"),
+     (-11, 1, "its process died 5 times (SIGSEGV)"), (0, 1, "its process died 5 times (exit code 0)"),
      (-9, 600, ""), (NO_BROKER, 1, "")],
 )  # fmt: skip
 def test_a_part_fails_when_five_processes_in_a_row_die_early(

@@ -8,15 +8,17 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+from roleml.hub.execution.job import NO_BROKER_URL, process_environment
 from roleml.hub.execution.sandbox.advice import INSTALL, advice_on_start
 from roleml.hub.execution.sandbox.bubblewrap import START_FOLDER, confined, find_bubblewrap
 from roleml.hub.execution.sandbox.environment import inherited_variables
-from roleml.hub.execution.sandbox.file_view import FileView
-from roleml.hub.execution.sandbox.software import TIMEOUT_S, add_software
+from roleml.hub.execution.sandbox.run_sandbox import private_paths, view_of_all_runs
+from roleml.hub.execution.sandbox.software import TIMEOUT_S
+from roleml.hub.site_rules.settings import DeviceSettings
 
 logger = logging.getLogger("roleml.hub")
 
@@ -24,22 +26,31 @@ logger = logging.getLogger("roleml.hub")
 CANNOT_START = "its sandbox cannot start"
 #: The pause between two checks while the sandbox cannot start.
 RETRY_S = 30.0
+_IMPORT = "import roleml.hub.execution.process"
+_HIDDEN_SOFTWARE = (
+    "Python or RoleML may need files that the sandbox hides. List their folders in this machine's file: "
+    "sandbox: {read: [PATH]}"
+)
 
 
-def sandbox_obstacle() -> str:
-    """Start Python in a sandbox. Return why that fails and what to do, or an empty text."""
+def sandbox_obstacle(settings: DeviceSettings, machine_folder: Path, login_files: Sequence[str]) -> str:
+    """Import RoleML with the files and variables that all runs get in a machine's sandbox.
+
+    Return why that fails and what to do. The text is empty if it works, or if the machine has no sandbox.
+    """
+    if settings.sandbox is None:
+        return ""
     if sys.platform != "linux":
         return "The rule 'sandbox' needs Linux"
     try:
         program = find_bubblewrap()
     except FileNotFoundError:
         return f"The program bwrap is missing. {INSTALL}"
-    environment = inherited_variables()
-    view = FileView()
+    environment = process_environment(settings, machine_folder, NO_BROKER_URL, inherited_variables())
     try:
         with ExitStack() as resources:
-            add_software(view, environment)
-            command = confined([sys.executable, "-c", ""], view, Path("/"), resources)
+            view = view_of_all_runs(settings.sandbox, environment, private_paths(machine_folder, login_files))
+            command = confined([sys.executable, "-c", _IMPORT], view, Path("/"), resources)
             process = subprocess.run(
                 command.words,
                 env=environment,
@@ -57,8 +68,11 @@ def sandbox_obstacle() -> str:
         return str(error)
     if process.returncode == 0:
         return ""
-    output = " ".join(process.stderr.decode(errors="replace").split()).rstrip(".")
-    return ". ".join([output or f"{program} exits with {process.returncode}", *advice_on_start(program)])
+    lines = process.stderr.decode(errors="replace").strip().splitlines()
+    error = lines[-1].rstrip(".") if lines else f"{program} exits with {process.returncode}"
+    if error.startswith("bwrap: ") and not error.startswith("bwrap: execvp"):
+        return ". ".join([error, *advice_on_start(program)])
+    return f"{error}. {_HIDDEN_SOFTWARE}"
 
 
 class Readiness:
@@ -67,23 +81,28 @@ class Readiness:
     `show` gets the explanation for the machine's owner, and an empty text when the obstacle has gone.
     """
 
-    def __init__(self, name: str, show: Callable[[str], object]) -> None:
+    def __init__(
+        self, name: str, show: Callable[[str], object], machine_folder: Path, login_files: Sequence[str]
+    ) -> None:
         self._name = name
         self._show = show
+        self._machine_folder = machine_folder
+        self._login_files = login_files
         self._lock = threading.Lock()
         #: None until the owner has been told anything
         self._obstacle: str | None = None
         self._check_at_s = -math.inf
+        #: the keys `sandbox` and `environment` at the last check
+        self._checked: object = None
 
-    def fault(self, *, is_required: bool) -> str:
+    def fault(self, settings: DeviceSettings) -> str:
         """Return the public reason for a pause, or an empty text. This checks the sandbox if that is due."""
         with self._lock:
             before = self._obstacle
-            if not is_required:
-                self._obstacle = ""
-                self._check_at_s = -math.inf
-            elif time.monotonic() >= self._check_at_s:
-                self._obstacle = sandbox_obstacle()
+            keys = (settings.sandbox, settings.environment)
+            if keys != self._checked or time.monotonic() >= self._check_at_s:
+                self._checked = keys
+                self._obstacle = sandbox_obstacle(settings, self._machine_folder, self._login_files)
                 self._check_at_s = time.monotonic() + RETRY_S if self._obstacle else math.inf
             obstacle = self._obstacle
         if obstacle != before:

@@ -35,6 +35,7 @@ from roleml.hub.execution.sandbox.software import add_model_caches, add_software
 from roleml.hub.site_rules.enforcement import check_rules, payer_for
 from roleml.hub.site_rules.keyring import KEY_LINE
 from roleml.hub.site_rules.policy import own_configs, proposal_of, runs_script
+from roleml.hub.site_rules.rules import Sandbox
 from roleml.hub.site_rules.run_files import personal_model_folder, scores_file
 from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.library.secure import KEYS
@@ -62,9 +63,7 @@ class RunSandbox:
         self._folder = folder
         self._machine_folder = folder.parent.parent
         self._settings = replace(job.settings, folder=str(self._machine_folder))
-        #: the paths that not even `read` adds
-        self._private = [self._machine_folder, *map(Path, login_files)]
-        self._private += [Path(os.environ[name]).expanduser() for name in _USER_FILES if os.environ.get(name)]
+        self._private = private_paths(self._machine_folder, login_files)
         self._view = FileView()
         self._workdir = folder
         self._temporary_folders: list[Path] = []
@@ -134,10 +133,10 @@ class RunSandbox:
         readable = [*data, *settings.sandbox.read]
         other_data = set(map(real_path, settings.data.values())) - set(map(real_path, readable))
         keys = [Path(self.environment[KEYS])] if self.environment.get(KEYS) else []
-        self._view = FileView([*self._private, *other_data, *keys])
-        add_software(self._view, self.environment)
-        add_model_caches(self._view, self.environment)
-        for path in readable:
+        self._view = view_of_all_runs(
+            settings.sandbox, self.environment, [*self._private, *other_data, *keys]
+        )
+        for path in data:
             self._view.add(path)
         for path in settings.data.values():  # the rule `columns` of another name may lead to the run's data
             self._view.add_links_to(path)
@@ -199,6 +198,25 @@ class RunSandbox:
     def _can_allow(self, path: Path) -> bool:
         is_private = any(path.is_relative_to(real_path(each)) for each in self._private)
         return not (is_private or self._view.shows(path))
+
+
+def private_paths(machine_folder: Path, login_files: Sequence[str]) -> list[Path]:
+    """Return the paths that not even `read` adds to a sandbox."""
+    user_files = [Path(os.environ[name]).expanduser() for name in _USER_FILES if os.environ.get(name)]
+    return [machine_folder, *map(Path, login_files), *user_files]
+
+
+def view_of_all_runs(rule: Sandbox, environment: Mapping[str, str], hidden: Sequence[Path]) -> FileView:
+    """Return a view with what every run gets: software, cached models, and the paths of `read`.
+
+    A run can also write to a listed device, as the driver of a GPU needs. Raises as `add_software`.
+    """
+    view = FileView(hidden)
+    add_software(view, environment)
+    add_model_caches(view, environment)
+    for path in map(Path, rule.read):
+        view.add(path, Access.DEVICE if path.is_char_device() else Access.READ)
+    return view
 
 
 def reclaim_part(folder: Path) -> None:

@@ -20,7 +20,8 @@ from roleml.hub.common.messages import Assignment
 from roleml.hub.common.site_use import SANDBOX, Use
 from roleml.hub.execution.sandbox import readiness
 from roleml.hub.execution.sandbox.advice import advice_on_bytecode, advice_on_start
-from roleml.hub.execution.sandbox.bubblewrap import find_bubblewrap
+from roleml.hub.execution.sandbox.bubblewrap import confined, find_bubblewrap
+from roleml.hub.execution.sandbox.run_sandbox import view_of_all_runs
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.rules import Sandbox
 from roleml.hub.site_rules.settings import DeviceSettings
@@ -33,7 +34,19 @@ from tests.programs import ROOT
 pytestmark = [pytest.mark.extra, pytest.mark.cold_starts, pytest.mark.one_try("privacy")]
 
 RUN = Assignment(1, "alice", "token", {"north": "north"})
-PRINT_OBSTACLE = f"from {readiness.__name__} import sandbox_obstacle; print(sandbox_obstacle())"
+PRINT_OBSTACLE = f"""
+from {readiness.__name__} import DeviceSettings, Path, sandbox_obstacle
+from {Sandbox.__module__} import Sandbox
+print(sandbox_obstacle(DeviceSettings(sandbox=Sandbox()), Path("/absent"), []))
+"""
+NEEDS_UNLISTED = """
+import os
+try:
+    import unlisted
+except ImportError as error:
+    os.write(2, str(error).encode())
+    os._exit(1)
+"""
 
 
 @pytest.fixture
@@ -55,6 +68,45 @@ def test_a_site_without_bubblewrap_pauses_until_it_is_installed(tmp_path, monkey
     assert "bwrap is missing. Install bubblewrap" in fault
     assert caplog.messages == [fault]
     assert (supervisor.paused(), record.faults()) == ("", [])
+
+
+def test_the_check_has_the_files_and_variables_of_a_run_and_follows_their_changes(tmp_path):
+    """A package without `__init__.py` stands for software that the sandbox does not find by itself."""
+    (tmp_path / "code/unlisted").mkdir(parents=True)
+    (tmp_path / "code/sitecustomize.py").write_text(NEEDS_UNLISTED)
+    (tmp_path / "north").mkdir()
+    settings = DeviceSettings(name="north", sandbox=Sandbox())
+    record = SiteRecord(tmp_path / "north")
+    supervisor = Supervisor("north", "amqp://broker.test", record.folder, lambda: settings, record=record)
+    assert supervisor.paused() == ""
+    settings = replace(settings, environment={"PYTHONPATH": str(tmp_path / "code")})
+    assert supervisor.paused() == "its sandbox cannot start"
+    (fault,) = record.faults()
+    assert "No module named 'unlisted'. Python or RoleML may need files that the sandbox hides" in fault
+    settings = replace(settings, sandbox=Sandbox([str(tmp_path / "code/unlisted")]))
+    assert (supervisor.paused(), record.faults()) == ("", [])
+
+
+def test_a_run_opens_a_listed_device_but_none_in_a_listed_folder(tmp_path):
+    """An outer sandbox provides the devices, since only root could create them."""
+    program = f"""
+import contextlib, pathlib, subprocess
+from {confined.__module__} import confined
+from {view_of_all_runs.__module__} import Sandbox, view_of_all_runs
+view = view_of_all_runs(Sandbox(["/dev/nvgpu/ctrl", "/dev/folder"]), {{}}, [])
+script = "cd /dev; for each in nvgpu/* folder/*; do (: <> $each) && echo $each; done"
+with contextlib.ExitStack() as resources:
+    command = confined(["/bin/sh", "-c", script], view, pathlib.Path("/"), resources)
+    subprocess.run(command.words, pass_fds=command.descriptors)
+"""
+    machine = [find_bubblewrap(), "--bind", "/", "/", "--dev", "/dev"]
+    for name in ("nvgpu/ctrl", "nvgpu/other", "folder/ctrl"):
+        machine += ["--dev-bind", "/dev/zero", f"/dev/{name}"]
+    done = subprocess.run(
+        [*machine, sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True
+    )
+    assert done.stdout.split() == ["nvgpu/ctrl"]
+    assert "folder/ctrl: Permission denied" in done.stderr
 
 
 def test_a_run_fails_if_bubblewrap_vanishes_after_the_check(tmp_path, monkeypatch):
@@ -117,6 +169,7 @@ def test_the_sandbox_starts_under_the_restrictions_of_our_unit(tmp_path, capsys)
     unit = capsys.readouterr().out
     assert os.environ["PATH"] in unit
     restrictions = [line for line in unit.splitlines() if line.startswith(("No", "Restrict", "Pr", "System"))]
+    assert "\nOOMPolicy=continue\n" in unit  # by default, systemd would restart the site with a killed run
     assert restrictions == ["NoNewPrivileges=true"]
     assert obstacle_under("setpriv", "--no-new-privs") == ""
 
