@@ -17,6 +17,8 @@ SITE_DATA_SETS = "data_sets"
 FAILED_SITES = "failed_sites"
 #: the key for the counts of an open run's sites: see `FleetSummary`
 FLEET_COUNTS = "fleet_counts"
+#: the key for the periods in which drawn sites of an open run were unavailable, as `[site, began, ended]`
+SITE_ABSENCES = "site_absences"
 #: Only local runs have the first setting, and the second has an effect only at a hub.
 _PLACE_DEPENDENT_KEYS = (DATA_CHECKSUM, "fleet")
 

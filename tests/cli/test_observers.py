@@ -149,10 +149,20 @@ def answer(monkeypatch: pytest.MonkeyPatch, survey: Any, overview: Overview | No
     ],
 )
 def test_only_a_strict_status_fails_for_a_trouble_of_actors_devices_or_runs(
-    monkeypatch: pytest.MonkeyPatch, survey: Any, overview: Any, code: int
+    monkeypatch: pytest.MonkeyPatch, survey: Any, overview: Any, code: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     answer(monkeypatch, survey, overview)
     assert (main(["status"]), main(["status", "--strict"])) == (0, code)
+    assert capsys.readouterr().err.count("--strict fails, because:\n  ") == code
+
+
+def test_a_strict_status_names_the_fault_of_one_site_in_a_large_fleet(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    sites = [DeviceView(f"pi{number}", "paused", "it works sun") for number in range(40)]
+    answer(monkeypatch, None, replace(CALM, devices=[*sites, DeviceView("west", "paused", "a full disk")]))
+    assert main(["status", "--strict"]) == 1
+    assert capsys.readouterr().err == "--strict fails, because:\n  a fault has paused west: a full disk\n"
 
 
 @pytest.mark.parametrize("survey", [surveyed(HUB), None])

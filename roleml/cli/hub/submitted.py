@@ -29,6 +29,7 @@ def register(commands: Any) -> None:
     add("-o", "--output", metavar="FOLDER", type=Path, help="default: runs/hub-ID-NAME")
     add_command(commands, "deliver", "put the model of a finished run into use", run_deliver, of_run=True)
     add = add_command(commands, "devices", "list the sites of a hub", run_devices).add_argument
+    add("--attention", action="store_true", help="list only the sites with a problem, such as an old model")
     add("--json", action="store_true", help="print all data as JSON")
     ui = add_command(commands, "ui", "show sites and runs in a browser", run_ui)
     add_device(ui)
@@ -100,13 +101,19 @@ def run_deliver(arguments: argparse.Namespace) -> int:
 
 def run_devices(arguments: argparse.Namespace) -> int:
     """List the sites of a hub, with their labels, their versions, and what they do. Those that work for
-    you also show their data sets, their rules and their remaining privacy budget.
+    you also show their data sets, their rules and their remaining privacy budget. For your own runs, or
+    for all if you are an admin, each site shows its models, when it last trained, and its last failure.
     """
+    from roleml.hub.common.attention import attention_lines, needs_attention
     from roleml.hub.common.status_text import device_table
 
     with connected(arguments) as client:
         devices = client.overview().all_devices
-    print_listing(devices, device_table(devices, details=True), as_json=arguments.json)
+    if arguments.attention:
+        troubled = list(filter(needs_attention, devices))
+        print_listing(troubled, attention_lines(devices), as_json=arguments.json)
+    else:
+        print_listing(devices, device_table(devices, details=True), as_json=arguments.json)
     return 0
 
 

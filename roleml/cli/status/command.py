@@ -10,7 +10,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, positive
-from roleml.cli.hub.user import connected
+from roleml.cli.hub.user import connected, say
 from roleml.cli.launch import add_expected, add_surveying
 from roleml.cli.status.invitation import (
     chosen_invitation,
@@ -81,7 +81,6 @@ def run_status(arguments: argparse.Namespace) -> int:
     from roleml.hub.common.messages import HUB
     from roleml.hub.common.status_text import status_lines
     from roleml.messaging.exceptions import MsgConnectionError
-    from roleml.monitoring.problems import problems
 
     invitation = chosen_invitation(arguments)
     if invitation:
@@ -108,9 +107,9 @@ def run_status(arguments: argparse.Namespace) -> int:
         print("\n".join(lines(survey, width=shutil.get_terminal_size((0, 0)).columns)))
         if overview is not None:
             print("", *status_lines(overview), sep="\n")
-    absent = any(sight.presence != "online" for sight in survey.actors.values())
-    troubled = absent or survey.short_of or any(problems(survey)) or (overview and _is_troubled(overview))
-    return 1 if arguments.strict and troubled else 0
+    if not arguments.strict:
+        return 0
+    return _report_causes([*_survey_causes(survey), *(_hub_causes(overview) if overview else ())])
 
 
 def _print_hub(overview: Overview, arguments: argparse.Namespace, broker: str | None) -> int:
@@ -123,7 +122,9 @@ def _print_hub(overview: Overview, arguments: argparse.Namespace, broker: str | 
     else:
         print("\n".join(status_lines(overview)))
     expires_soon = warn_about_certificates(broker, arguments.name)
-    return int(arguments.strict and (expires_soon or _is_troubled(overview)))
+    if not arguments.strict:
+        return 0
+    return _report_causes([*_hub_causes(overview), *(["a certificate expires soon"] if expires_soon else [])])
 
 
 def _overview(arguments: argparse.Namespace) -> Overview | None:
@@ -137,16 +138,48 @@ def _overview(arguments: argparse.Namespace) -> Overview | None:
         return None
 
 
-def _is_troubled(overview: Overview) -> bool:
-    """Return True if a run hangs, a site is offline, or a fault has paused the hub or a site."""
-    from roleml.hub.common.messages import OUTSIDE_HOURS
+def _report_causes(causes: list[str]) -> int:
+    """Name the causes for which `--strict` fails, and return the exit code."""
+    if not causes:
+        return 0
+    say("--strict fails, because:", *causes)
+    return 1
 
-    pauses = [overview.paused, *(each.detail for each in overview.devices if each.state == "paused")]
-    return (
-        any(run.hanging for run in overview.runs)
-        or any(each.state == "offline" for each in overview.devices)
-        or any(reason and not reason.startswith(OUTSIDE_HOURS) for reason in pauses)
-    )
+
+def _survey_causes(survey: Survey) -> list[str]:
+    """Return the problems of the actors and of their broker."""
+    from roleml.hub.common.status_text import abbreviate_names
+    from roleml.monitoring.problems import problems
+
+    absent = [name for name, sight in survey.actors.items() if sight.presence != "online"]
+    causes = [f"actors that are not online: {abbreviate_names(absent)}"] if absent else []
+    if survey.short_of:
+        causes.append(f"the broker is short of {' and '.join(survey.short_of)}")
+    return causes + [problem.text for problem in problems(survey)]
+
+
+def _hub_causes(overview: Overview) -> list[str]:
+    """Return a text for each run that hangs, for offline sites, and for each fault that pauses a machine."""
+    from roleml.hub.common.messages import HUB, OUTSIDE_HOURS
+    from roleml.hub.common.status_text import MOST_CAUSES, abbreviate_names
+
+    hanging = [run for run in overview.runs if run.hanging]
+    causes = [f"run {run.number} seems to hang on {abbreviate_names(run.hanging)}" for run in hanging]
+    offline = [each.name for each in overview.devices if each.state == "offline"]
+    if offline:
+        causes.append(f"sites that are offline: {abbreviate_names(offline)}")
+    paused = {overview.paused: [HUB]}
+    for device in overview.devices:
+        if device.state == "paused":
+            paused.setdefault(device.detail, []).append(device.name)
+    faults = [
+        f"a fault has paused {abbreviate_names(names)}: {reason}"
+        for reason, names in paused.items()
+        if reason and not reason.startswith(OUTSIDE_HOURS)
+    ]
+    if faults[MOST_CAUSES:]:
+        faults[MOST_CAUSES:] = ["other faults have paused further sites; 'roleml devices' lists them"]
+    return causes + faults
 
 
 @telling("roleml top")

@@ -9,19 +9,20 @@ from __future__ import annotations
 
 import logging
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from roleml.hosting.foreground import describe
-from roleml.hub.at_hub.delivery import Delivery
+from roleml.hub.at_hub.delivery import IN_USE, Delivery, describe_state
 from roleml.hub.at_hub.download_turns import DownloadTurns
 from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.delivery import FETCHING, SUBMISSION, UNDELIVERABLE, Offer
-from roleml.hub.common.messages import HUB, CheckIn
+from roleml.hub.common.messages import HUB, CheckIn, SiteModel
 from roleml.hub.common.submission import Packed, Submission
 from roleml.library.conductor.helpers import match_actors
+from roleml.runs.newest_model import MODEL_FOLDER
 from roleml.shared.replacing import replacing
 
 logger = logging.getLogger("roleml.hub")
@@ -238,13 +239,59 @@ class Deliveries:
             with suppress(OSError):  # each site repeats its receipt when it checks in
                 delivery.receipts.write()
 
-    def record_receipts(self, name: str, told: CheckIn) -> None:
-        """Take the receipts in a site's check-in, and end its turn unless it still downloads."""
+    def record_receipts(self, name: str, told: CheckIn, last_used: Mapping[str, str]) -> dict[str, str]:
+        """Take the receipts in a site's check-in, and end its turn unless it still downloads.
+
+        `last_used` and the result are like `SiteHistory.models`. The result has only the models that the
+        receipts tell about, and an empty text for one that the site lacks.
+        """
+        used = {}
         for delivery in self._offered:
-            if delivery.record_receipt(name, told):
+            model = _model_path(delivery.offer)
+            if delivery.record_receipt(name, told, last_used.get(model)):
                 self._recounted.add(delivery.offer.number)
+            receipt = delivery.receipts.get(name)
+            if (
+                receipt is not None
+                and receipt.in_use is not None
+                and delivery.offer.key in (told.receipts or ())
+            ):
+                used[model] = receipt.in_use if MODEL_FOLDER.fullmatch(receipt.in_use) else ""
         if not any(receipt.state == FETCHING for receipt in (told.receipts or {}).values()):
             self._turns.release(name)
+        return used
+
+    def models_at(self, name: str, last_used: Mapping[str, str]) -> list[SiteModel]:
+        """Describe the models that a site uses or should use, given its `SiteHistory.models`."""
+        meant = {_model_path(each.offer): each for each in self._offered if name in each.states}
+        models = []
+        for model in sorted(meant.keys() | last_used.keys()):
+            owner, _, model_name = model.partition("/")
+            key = last_used.get(model)
+            offered = None
+            problem = ""
+            if model in meant:
+                offer = meant[model].offer
+                state = meant[model].states[name]
+                offered = offer.number
+                if key is None and state.state == IN_USE:  # a 1.1.0 hub has stored only the receipt
+                    key = offer.key
+                if key != offer.key:
+                    problem = describe_state(state)
+            number = int(key.split("-")[1]) if key else None
+            models.append(SiteModel(owner, model_name, number, offered, problem))
+        return models
+
+    def runs_in_use(self) -> list[int]:
+        """Return the runs whose models are offered, unless later models have taken all of their sites."""
+        numbers = []
+        taken: dict[str, set[str]] = {}
+        for delivery in reversed(self._offered):
+            sites = taken.get(_model_path(delivery.offer))
+            if sites is None or not delivery.states.keys() <= sites:
+                numbers.append(delivery.offer.number)
+            taken.setdefault(_model_path(delivery.offer), set()).update(delivery.states)
+        return sorted(numbers)
 
     def offers_for(self, name: str) -> list[Offer] | None:
         """Return the newest model of each name that is meant for a site, or None if it takes no offers."""
@@ -278,6 +325,10 @@ def why_undeliverable(ticket: Ticket, is_user: Callable[[str], bool]) -> str:
     if not is_user(ticket.owner):
         return f"its submitter {ticket.owner} was removed from the hub"
     return ""
+
+
+def _model_path(offer: Offer) -> str:
+    return f"{offer.owner}/{offer.name}"
 
 
 def _offer_time(ticket: Ticket) -> float:

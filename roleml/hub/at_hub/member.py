@@ -28,6 +28,8 @@ class Member:
     download_bytes: int = 0
     #: the time from its last check-in until the next is due: see `IdleSites`
     interval_s: float = IDLE_S
+    #: True if it went offline at an unknown time before `seen`, while the hub was not running
+    left_earlier: bool = False
 
     @property
     def is_downloading(self) -> bool:

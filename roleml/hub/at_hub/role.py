@@ -27,10 +27,11 @@ from roleml.hub.at_hub.idle_sites import IdleSites
 from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.record_gaps import mark_gaps
 from roleml.hub.at_hub.schedule import Schedule
+from roleml.hub.at_hub.site_history import SiteHistories
 from roleml.hub.at_hub.store import State, Store
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.unused_passwords import UnusedPasswords
-from roleml.hub.at_hub.views import device_views, hub_pause, run_view
+from roleml.hub.at_hub.views import device_views, hub_pause, run_view, with_history
 from roleml.hub.common.messages import (
     BUSY_S,
     CHUNK_BYTES,
@@ -115,6 +116,7 @@ class Hub(Role, Runnable):
         self._idle_sites = IdleSites(self._schedule.members)
         self._users = UserAudience()
         self._deliveries = Deliveries(runs.with_name("deliveries"), self._schedule)
+        self._histories = SiteHistories(runs.with_name("sites.jsonl"), runs, self._schedule)
         #: the keys at the last search for sites that need a notice
         self._announced_keys: dict[str, str] = {}
         self._keys = KeyDirectory(runs.with_name("keys.json"))
@@ -134,6 +136,7 @@ class Hub(Role, Runnable):
         """Continue with the stored queue. Raises the errors of `Store.load`, also for the other files."""
         self._keys.load()
         self._deliveries.load()
+        self._histories.load()
         with suppress(OSError):  # the hub can work without its record, but not with one of a later format
             self._record.lines()
         state, self._submissions = self._store.load()
@@ -150,6 +153,7 @@ class Hub(Role, Runnable):
             schedule.check_in(name, CheckIn(labels=labels, works_for=state.works_for.get(name)), now)
             schedule.lose(name, now)
         self._deliveries.resume(state.latest_offer_time)
+        self._histories.resume(now)
         for ticket in schedule.open:
             if ticket.digest not in self._submissions:
                 schedule.end(ticket, "failed", "the hub has lost its settings", now)
@@ -185,7 +189,9 @@ class Hub(Role, Runnable):
                     schedule.excuse_users(time.time())
                 has_news |= schedule.advance(time.time())
                 has_news |= self._deliveries.advance(settings.is_user, has_new_settings=is_reloaded)
+                self._histories.record_losses()
                 ended = schedule.take_ended()
+                current = schedule.open
                 finished = [(t, self._submissions[t.digest]) for t in ended if t.state == "finished"]
                 for ticket, _ in finished:
                     if ticket.fleet.deliver_as:
@@ -213,6 +219,7 @@ class Hub(Role, Runnable):
                     self._deliveries.add(ticket, packed, self._runs / str(ticket.number))
                     self._due.set()
             self._deliveries.write()
+            self._update_histories([*current, *ended])
             for each in ended:
                 self._record_event(each.state, each, each.stopped_by, "" if each.stopped_by else each.reason)
                 if each.held_back:
@@ -234,6 +241,14 @@ class Hub(Role, Runnable):
                 )
         self.changed.emit({})
         return stored
+
+    def _update_histories(self, tickets: list[Ticket]) -> None:
+        """Find the sites that have trained in the new rounds of these runs, and store all histories."""
+        found = self._histories.read_records(tickets, time.time())
+        with self._lock:
+            for ticket, times in found:
+                self._histories.record_training(ticket, times)
+        self._histories.write()
 
     def _archive_old_runs(self) -> None:
         """Move the oldest ended runs out of the queue. With a full disk, they stay there."""
@@ -293,6 +308,7 @@ class Hub(Role, Runnable):
             if name in self._sites and schedule.members[name].online:
                 removed.append(name)
             self._sites.forget(name)
+            self._histories.forget(name)
             schedule.remove(name)
         for ticket in schedule.open:
             if not settings.is_user(ticket.owner):
@@ -340,7 +356,8 @@ class Hub(Role, Runnable):
                 self._schedule.locked_out.remove(name)
                 self._unused_passwords.discard(name)
             self._schedule.check_in(name, state, now)
-            self._deliveries.record_receipts(name, state)
+            models = self._deliveries.record_receipts(name, state, self._histories.of(name).models)
+            self._histories.record_check_in(name, state, models, now)
             orders = replace(self._orders_of(name), keys=keys)
             orders = replace(orders, interval_s=self._idle_sites.grant_interval(name, orders))
             answer = self._sites.answer(name, state, orders, self._schedule.key_fingerprint)
@@ -601,12 +618,20 @@ class Hub(Role, Runnable):
         now = time.time()
         user = caller.actor_name
         admitted = self._settings().devices or ()
+        is_admin = user in self._settings().admins
+
+        def may_see(owner: str) -> bool:
+            return is_admin or owner == user
+
         with self._as_user(caller, number) as visible:
             if number is not None:
                 return asdict(Overview(user, [run_view(schedule, visible[number], now)]))
             runs = [run_view(schedule, each, now) for each in visible.values()]
             invited = [name for name in admitted if name not in schedule.members]
-            devices = device_views(schedule, visible, now, user)
+            devices = [
+                with_history(view, self._histories.of(view.name), self._deliveries, may_see)
+                for view in device_views(schedule, visible, now, user)
+            ]
             return asdict(
                 Overview(
                     user,
@@ -619,6 +644,7 @@ class Hub(Role, Runnable):
                     compresses_downloads=True,
                     delivers_models=True,
                     knows_rare_targets=True,
+                    models_in_use=[each for each in self._deliveries.runs_in_use() if each in visible],
                 )
             )
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
 
 from roleml.hub.at_hub.consent import describe_missing_consent
+from roleml.hub.at_hub.deliveries import Deliveries
 from roleml.hub.at_hub.schedule import Schedule, sort_naturally
+from roleml.hub.at_hub.site_history import SiteHistory
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.checksums import changed_data_warning
 from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, DeviceView, FleetCounts, RunView
@@ -80,6 +83,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         queue_filter=server.queue_filter if ticket.state == "running" else "",
         fleet=counts,
         held_back=ticket.held_back,
+        deliver_as=ticket.fleet.deliver_as or "",
     )
 
 
@@ -143,9 +147,25 @@ def device_views(
                 site,
                 told.unaccepted_keys or [],
                 told.warning,
+                offline_s=None if member.online else max(now - member.seen, 0.0),
             )
         )
     return views
+
+
+def with_history(
+    view: DeviceView, history: SiteHistory, deliveries: Deliveries, may_see: Callable[[str], bool]
+) -> DeviceView:
+    """Add a site's models, last training and last failure, for the submitters whose runs a user may see."""
+    models = deliveries.models_at(view.name, history.models)
+    trained = [each for owner, each in history.trained.items() if may_see(owner)]
+    failures = [each for owner, each in history.failures.items() if may_see(owner)]
+    return replace(
+        view,
+        models=[each for each in models if may_see(each.owner)],
+        last_trained=max(trained, key=lambda each: each.run, default=None),
+        last_failure=max(failures, key=lambda each: (not each.is_resolved, each.run), default=None),
+    )
 
 
 def _awaited_machines(schedule: Schedule, ticket: Ticket) -> dict[str, Activity]:
@@ -207,7 +227,8 @@ def _describe_absence(schedule: Schedule, name: str, ticket: Ticket, now: float)
 def _describe_offline(schedule: Schedule, name: str, now: float) -> str:
     """Return words such as "for 2 min" about an offline site, with the cause if the hub knows it."""
     cause = ": it has not logged in with its new password" if name in schedule.locked_out else ""
-    return f"for {ago(now - schedule.members[name].seen)}{cause}"
+    member = schedule.members[name]
+    return f"for {'at least ' if member.left_earlier else ''}{ago(now - member.seen)}{cause}"
 
 
 def _seems_to_hang(activity: Activity) -> bool:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import datetime
 import json
 import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
-from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView
+from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView, SiteFailure, SiteModel
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.transfers import transfer_lines
 from roleml.shared.printable import printable
@@ -25,6 +26,8 @@ _PASSED_ON = re.compile(r"(?P<actor>[\w.@-]+)/[\w.-]+ raised (?=\w)")
 #: types that say nothing about the cause, unlike `KeyError` or `MemoryError`
 _PLAIN_TYPE = re.compile(r"^((Caller|Handler|Runtime|Value)Error: )+")
 _MOST_CLASSES = 20
+#: the characters of a site's last failure in a list of sites
+_LONGEST_CAUSE = 200
 _SITE_STATES = ("busy", "free", "paused", "offline", "invited")
 
 
@@ -140,7 +143,8 @@ def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> lis
     for device, row in zip(devices, rest, strict=True):
         lines.append(row)
         if details:
-            lines += [printable(f"    {label:<13}{text}") for label, text in device_details(device)]
+            facts = [*device_history(device), *device_details(device)]
+            lines += [printable(f"    {label:<13}{text}") for label, text in facts]
         elif device.warning:
             lines.append(printable(f"    warning: {device.warning}"))
     return lines if details else lines + _consent_lines(devices)
@@ -173,6 +177,42 @@ def _consent_lines(devices: Sequence[DeviceView]) -> list[str]:
         return []
     unaccepted = abbreviate_names(sorted({name for each in devices for name in each.unaccepted_keys}))
     return [printable(f"new keys ({unaccepted}) wait for the consent of {abbreviate_names(doubters)}")]
+
+
+def device_history(device: DeviceView) -> list[tuple[str, str]]:
+    """Return labelled lines with a site's models, its last training and its last failure."""
+    lines = [("model", _describe_model(model)) for model in device.models]
+    trained = device.last_trained
+    if trained is not None:
+        lines.append(("trained", f"{local_time(trained.time)} in run {trained.run}"))
+    failure = device.last_failure
+    if failure is not None:
+        label = "refused" if failure.is_refusal else "failed"
+        remark = " (resolved)" if failure.is_resolved else ""
+        lines.append(
+            (label, f"{local_time(failure.time)} in run {failure.run}{remark}: {failure_cause(failure)}")
+        )
+    return lines
+
+
+def _describe_model(model: SiteModel) -> str:
+    """Return a text such as "alice/wear of run 3; run 5 is offered: pending"."""
+    name = f"{model.owner}/{model.name}"
+    text = f"no {name}" if model.run is None else f"{name} of run {model.run}"
+    if model.problem:
+        return f"{text}; run {model.offered} is offered: {model.problem}"
+    return text if model.offered else f"{text}, which the hub no longer offers"
+
+
+def failure_cause(failure: SiteFailure) -> str:
+    """Return the cause of a site's failure in one short line."""
+    cause = " ".join(split_failure(failure.reason)[2].split())
+    return cause if len(cause) <= _LONGEST_CAUSE else f"{cause[:_LONGEST_CAUSE]} ..."
+
+
+def local_time(time: float) -> str:
+    """Return the local date and time for seconds since 1970."""
+    return f"{datetime.datetime.fromtimestamp(time):%Y-%m-%d %H:%M}"
 
 
 def device_details(device: DeviceView) -> list[tuple[str, str]]:

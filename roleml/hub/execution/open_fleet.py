@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
@@ -20,6 +21,10 @@ from roleml.library.rounds.coordinating import BaseCoordinator
 FRESH_S = 0.25
 #: the reason for the sites that the server has stopped drawing
 EXCLUDED = "failed or did not start, three times in a row"
+#: The timeline of a report shows only the first rounds. So absences are kept for this many of the first drawn
+#: sites, and up to this number.
+MOST_FOLLOWED = 200
+MOST_ABSENCES = 1000
 
 
 class OpenFleet:
@@ -37,6 +42,9 @@ class OpenFleet:
         self._activate = activate
         self._availability = Availability()
         self._read_at_s: float | None = None
+        #: the first drawn sites, each with the time since which it is unavailable, if it is
+        self._followed: dict[str, float | None] = {}
+        self._absences: list[tuple[str, float, float]] = []
 
     def rotation_of(self, server: Role, study: Study) -> Rotation:
         """Let the role that leads a run draw its clients from this fleet."""
@@ -59,6 +67,9 @@ class OpenFleet:
         return bool(self._current().absent.get(SiteAbsence.UNDECIDED.value))
 
     def set_active(self, sites: Collection[str]) -> None:
+        for site in sorted(sites):
+            if len(self._followed) < MOST_FOLLOWED:
+                self._followed.setdefault(site, None)
         self._activate(sorted(sites))
 
     def before_rest(self, sites: Collection[str]) -> None:
@@ -77,4 +88,23 @@ class OpenFleet:
         if self._read_at_s is None or now_s - self._read_at_s >= FRESH_S:
             self._availability = Availability.read(self._folder)
             self._read_at_s = now_s
+            self._follow_sites()
         return self._availability
+
+    def _follow_sites(self) -> None:
+        """Begin or end the absence of each followed site whose availability has changed."""
+        available = self._availability.sites
+        now = time.time()
+        for site, since in self._followed.items():
+            index = bisect.bisect_left(available, site)
+            if available[index : index + 1] != [site]:
+                self._followed[site] = since or now
+            elif since is not None:
+                self._followed[site] = None
+                if len(self._absences) < MOST_ABSENCES:
+                    self._absences.append((site, since, now))
+
+    def absences(self) -> list[tuple[str, float, float]]:
+        """Return the site, the start and the end of each period in which a drawn site was unavailable."""
+        now = time.time()
+        return self._absences + [(site, since, now) for site, since in self._followed.items() if since]

@@ -20,7 +20,7 @@ from roleml.library.caveats import Caveat
 from roleml.library.recorder.logs import LogLine
 from roleml.library.recorder.recording import Recording
 from roleml.library.rounds.clients.rotation import Rotation
-from roleml.runs.place import FLEET_COUNTS
+from roleml.runs.place import FLEET_COUNTS, SITE_ABSENCES
 from roleml.runs.reading.reader import Reader
 from roleml.shared.units import counted
 
@@ -74,6 +74,9 @@ class OpenServer(Server):
         return {}
 
     def _store_caveats(self, result: object) -> None:
+        absences = self._fleet.absences()
+        if absences:
+            self._run.details[SITE_ABSENCES] = [list(each) for each in absences]
         self._record_counts()
         super()._store_caveats(result)
 

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import datetime
 from collections import Counter
 from html import escape
 
+from roleml.hub.common.attention import group_by_problem, needs_attention
 from roleml.hub.common.messages import OPEN, DeviceView, Overview, RunView
 from roleml.hub.common.status_text import (
     MOST_SITES,
     abbreviate_names,
     device_details,
+    device_history,
     explain_state,
     group_sites,
+    local_time,
     progress_cells,
     split_failure,
 )
@@ -29,6 +31,7 @@ from roleml.hub.ui.layout import (
     page_header,
     state_badge,
 )
+from roleml.hub.ui.model_history import models_section
 from roleml.shared.units import counted
 
 
@@ -47,9 +50,25 @@ def overview_page(overview: Overview, run_filter: RunFilter = ALL_RUNS) -> str:
     return (
         page_header(overview.user, figures)
         + f'<h2>Current runs</h2><div class="cards">{run_cards or note("None: roleml submit FILE")}</div>'
+        + _attention_section(devices)
+        + models_section(overview)
         + f"<h2>Sites</h2>{_sites_section(devices)}"
         + ended_runs_section(run_filter, [run.state for run in ended], rows)
     )
+
+
+def _attention_section(devices: list[DeviceView]) -> str:
+    """Return the HTML of each problem with the sites that have it, or nothing if all are well."""
+    rows = [
+        folded_row(counted(len(names), "site"), "", problem, note(", ".join(names)))
+        if names[1:]
+        else folded_row(names[0], "", problem, "")
+        for problem, names in group_by_problem(devices).items()
+    ]
+    if not rows:
+        return ""
+    count = sum(map(needs_attention, devices))
+    return f'<h2>Needs attention: {counted(count, "site")}</h2><div class="problems">{"".join(rows)}</div>'
 
 
 def _sites_section(devices: list[DeviceView]) -> str:
@@ -59,12 +78,15 @@ def _sites_section(devices: list[DeviceView]) -> str:
         return f'<div class="cards small">{cards or note("None yet: roleml join")}</div>'
     rows = []
     for state, group in group_sites(devices).items():
-        lines = [
-            (each.name, join_facts(*each.labels, each.version, each.detail, each.warning)) for each in group
-        ]
+        lines = [(each.name, _site_facts(each)) for each in group]
         names = abbreviate_names([each.name for each in group])
         rows.append(folded_row(counted(len(group), "site"), state, names, labelled_list(lines)))
     return "".join(rows) + note("For the data sets and rules of each site: roleml devices")
+
+
+def _site_facts(device: DeviceView) -> str:
+    history = [f"{label}: {text}" for label, text in device_history(device)]
+    return join_facts(*device.labels, device.version, device.detail, device.warning, *history)
 
 
 def run_banner(run: RunView) -> str:
@@ -147,14 +169,12 @@ def _progress_bar(run: RunView) -> str:
 
 def _submission_time(run: RunView) -> str:
     """Return the local date and time at which a run was submitted, or an empty text if it is unknown."""
-    if run.submitted is None:
-        return ""
-    return f"{datetime.datetime.fromtimestamp(run.submitted):%Y-%m-%d %H:%M}"
+    return "" if run.submitted is None else local_time(run.submitted)
 
 
 def _device_card(device: DeviceView) -> str:
     return (
         f'<div class="card"><div class="row"><b>{escape(device.name)}</b>{state_badge(device.state)}</div>'
         f"{note(join_facts(*device.labels, device.version))}{note(device.detail)}"
-        f"{labelled_list(device_details(device))}</div>"
+        f"{labelled_list([*device_history(device), *device_details(device)])}</div>"
     )

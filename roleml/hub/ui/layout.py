@@ -49,6 +49,9 @@ details.run > summary { align-items: baseline; color: var(--ink); cursor: pointe
 details.run > summary::before { color: var(--soft); content: "+"; width: .6rem; }
 details.run[open] > summary::before { content: "-"; }
 details.run > summary .faint { margin-left: auto; }
+.problems details.run > summary .faint { flex: 1 1 14rem; margin-left: 0; }
+.problems details.run > summary b { min-width: 5.5rem; }
+.mark.in-use, tr:has(.in-use) { color: var(--accent); font-weight: 600; }
 pre.code { background: var(--card); border: 1px solid var(--edge); border-radius: 10px; font-size: .8rem;
   max-height: none; overflow-wrap: anywhere; padding: .7rem .9rem; white-space: pre-wrap; }
 </style>"""

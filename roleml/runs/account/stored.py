@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -119,6 +119,25 @@ class StoredAccount:
         outages = _outages_by_actor(samples)
         in_order = [_with_outages(period, outages) for period in in_order]
         return StoredAccount(in_order, samples, +links, called, measured_bytes, measuring_s)
+
+    def without_rests(self, absences: Iterable[Sequence[Any]]) -> StoredAccount:
+        """Return the account of an open run with only the true outages of its sites.
+
+        A site that rests has no process, which its server has recorded as an outage too. So an outage only
+        counts if it has cut a call short. `absences` are those that the hub has seen: see `SITE_ABSENCES`.
+        """
+        unanswered = defaultdict(list)
+        for period in self.samples:
+            if period.kind == "call" and not period.answered:
+                unanswered[actor_of(period.target)].append(period)
+        samples = [
+            period
+            for period in self.samples
+            if period.kind != "outage"
+            or any(call.began <= period.began <= call.ended for call in unanswered[period.target])
+        ]
+        samples += [Period("outage", began, ended - began, target=site) for site, began, ended in absences]
+        return replace(self, samples=sorted(samples, key=lambda period: period.began))
 
 
 def _outages_by_actor(samples: Sequence[Period]) -> dict[str, list[tuple[float, float]]]:

@@ -28,13 +28,7 @@ class ContributionCounter:
         """Count a round. Without the value `contributions`, it has one update of each of its participants."""
         if TOTAL_BYTES not in values:
             return
-        counts = values.get("contributions")
-        if not isinstance(counts, Mapping):
-            participants = values.get(PARTICIPANTS)
-            counts = (
-                dict.fromkeys(map(str, participants), 1) if isinstance(participants, list | tuple) else {}
-            )
-        counts = {client: count for client, count in counts.items() if isinstance(count, int)}
+        counts = updates_in(values)
         for actor, count in zip(*self._rounds.get(step, ((), ())), strict=True):
             self._counts[actor] -= count
         actors = tuple(sys.intern(client.partition("/")[0]) for client in counts)
@@ -45,6 +39,17 @@ class ContributionCounter:
     def by_actor(self) -> dict[str, int]:
         """Return the number of updates of each client that has any."""
         return dict(+self._counts)
+
+
+def updates_in(values: Mapping[str, Any]) -> dict[str, int]:
+    """Return the number of merged updates by client in the values of an entry; `{}` unless it is a round."""
+    if TOTAL_BYTES not in values:
+        return {}
+    counts = values.get("contributions")
+    if not isinstance(counts, Mapping):
+        participants = values.get(PARTICIPANTS)
+        counts = dict.fromkeys(map(str, participants), 1) if isinstance(participants, list | tuple) else {}
+    return {client: count for client, count in counts.items() if isinstance(count, int)}
 
 
 def count_contributions(rows: Iterable[Mapping[str, Any]]) -> dict[str, int]:

@@ -26,7 +26,7 @@ from roleml.runs.natural_order import in_order, natural
 from roleml.runs.notes import RunNotes
 from roleml.runs.options import OPTIONS
 from roleml.runs.pages.charts import Curve
-from roleml.runs.place import FLEET_COUNTS
+from roleml.runs.place import FLEET_COUNTS, SITE_ABSENCES
 from roleml.runs.reading.digest import Digest, Digester, Share, Span
 from roleml.runs.reading.interpretation import Interpretation
 from roleml.runs.reading.result import RunResult
@@ -232,6 +232,8 @@ class Reader:
             actors_file = self._read_actors() if needs_times else {}
             notes, notes_error = self._read_notes()
             account, account_error = self._read_account()
+            if description is not None and FLEET_COUNTS in description.details:
+                account = account.without_rests(description.details.get(SITE_ABSENCES, ()))
             gaps = gaps_of(folder)
             if notes_error and not self._for_comparison:
                 gaps.append(f"the notes, and the names of classes and clients, are missing: {notes_error}")

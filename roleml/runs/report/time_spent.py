@@ -48,6 +48,8 @@ def timeline_html(run: Run) -> str:
     ]
     if len(rounds) > 1:
         remarks.append("Vertical lines separate the rounds.")
+    if run.result.fleet is not None:
+        remarks.append("A site rests while its row is empty, and is offline while the hub cannot draw it.")
     if len(rounds) < len(account.rounds):
         remarks.append(f"Shown: the first {len(rounds)} of {len(account.rounds)} rounds.")
     elif any(period.kind == "cut" and period.began == ended for period in account.samples):

@@ -18,7 +18,7 @@ from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import CallerError
-from roleml.hub.at_hub.delivery import describe_state
+from roleml.hub.at_hub.delivery import Delivery, describe_state
 from roleml.hub.at_hub.download_turns import MOST_TURNS, STALLED_S, DownloadTurns
 from roleml.hub.at_hub.store import Folder, stored_state
 from roleml.hub.at_site.device import Device
@@ -27,10 +27,10 @@ from roleml.hub.at_user.packing import Draft, read_submission
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.common.delivery import REFUSED, STORED, Receipt
-from roleml.hub.common.messages import HUB_ROLE, Activity, Assignment, Overview
+from roleml.hub.common.messages import HUB_ROLE, Activity, Assignment, Overview, SiteModel
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.site_use import Use
-from roleml.hub.common.status_text import run_table
+from roleml.hub.common.status_text import device_table, run_table
 from roleml.hub.common.submission import SITES_STORE_MODELS, Study
 from roleml.hub.site_rules.caveats import trained_row_caveats
 from roleml.hub.site_rules.policy import judge_run
@@ -539,6 +539,44 @@ def test_a_rollback_reaches_sites_that_have_the_model_that_are_off_and_that_are_
     study.shows(1, "the model wear is stored on 3 of 4 sites; 1 ")
     assert [each.number for each in record.lines() if each.event == "delivered"] == [1, 2, 1]
     study.uses("west", study.train())
+
+
+def test_the_hub_names_the_model_of_each_site_to_its_submitter_and_to_admins(study, place):
+    def models(user):
+        return {each.name: each.models for each in user.overview().devices if each.name != "north"}
+
+    study.train()
+    study.join("west")
+    _, actor = study.join("east")
+    study.shows(1, "stored on 2 of 3")
+    actor.stop()
+    study.shows(study.train(), "stored on 1 of 3")
+    expected = {
+        "east": [SiteModel("alice", "wear", 1, 2, "pending")],
+        "west": [SiteModel("alice", "wear", 2, 2)],
+    }
+    assert models(place.alice) == expected
+    place.alice.stop_run(2)  # which stores all
+    place.restart()
+    wait_until(lambda: models(place.alice) == models(place.carol) == expected)
+    assert models(place.bob) == {"east": [], "west": []}
+    assert [user.overview().models_in_use for user in (place.alice, place.bob)] == [[2], []]
+    lines = device_table(place.alice.overview().devices, details=True)
+    assert "    model        alice/wear of run 1; run 2 is offered: pending" in lines
+
+
+def test_a_receipt_looks_at_no_other_site_and_stores_no_queue(study, place, monkeypatch):
+    study.train()
+    (offer,) = place.check_in(place.dave, receipts={}).offers
+    place.alice.stop_run(1)  # which stores all
+    revision = stored_state(Folder(place.folder / "queue")).revision
+    looked_at = set()
+    is_for = Delivery.is_for
+    monkeypatch.setattr(Delivery, "is_for", lambda *args: looked_at.add(args[1]) or is_for(*args))
+    place.check_in(place.dave, receipts={offer.key: Receipt(STORED, in_use=offer.key)})
+    study.shows(1, "stored on 1 of 2")
+    wait_until(lambda: any("dave" in file.read_text() for file in place.folder.glob("deliveries/*/*.jsonl")))
+    assert (looked_at, stored_state(Folder(place.folder / "queue")).revision) == ({"dave"}, revision)
 
 
 def test_a_site_judges_a_stored_model_again(study, place):

@@ -13,13 +13,18 @@ from safetensors.torch import load_file
 from roleml.hub.at_user.fetched_result import summary_lines
 from roleml.hub.at_user.schema_study import schema_from_study
 from roleml.hub.at_user.shown_notes import ShownNotes
+from roleml.hub.common.availability import Availability
 from roleml.hub.common.messages import ANY_SITE
 from roleml.hub.common.submission import Study
 from roleml.hub.execution.fleet_facts import MOST_WARNINGS, FleetFacts
 from roleml.hub.execution.open_server import _abridged
 from roleml.library.caveats import CaveatKind
+from roleml.library.recorder.accounts import Period
+from roleml.runs.account.activity import activity_of
+from roleml.runs.account.stored import StoredAccount
 from roleml.runs.report.page import write_page
 from roleml.runs.result_lines import as_table
+from roleml.shared.accounting.notes import OFFLINE
 from tests.hub.open_sites import NAMES, OpenSites, rows_of
 from tests.hub.sites import schema
 
@@ -61,6 +66,36 @@ def test_the_recorded_cohorts_give_the_weights_in_a_plain_loop(tmp_path, monkeyp
     torch.testing.assert_close(load_file(run.folder / "model.safetensors"), weights)
     assert run.result.fleet.trained == len({name for cohort in cohorts for name in cohort})
     assert run.result.fleet.tested == 0
+
+
+def test_the_timeline_marks_the_site_that_has_died_and_the_hub_gets_the_final_test(tmp_path, monkeypatch):
+    monkeypatch.setattr("roleml.hub.execution.open_fleet.FRESH_S", 0)
+    sites = OpenSites(tmp_path, monkeypatch, keys=False)
+    dead = []
+
+    def switch_off_the_first(name):
+        if not dead:
+            dead.append(name)
+            (part,) = tmp_path.glob("hub/parts/*")
+            Availability([each for each in NAMES if each != name]).write(part)
+
+    sites.on_rest = switch_off_the_first
+    run, seen = sites.run_open(training(**LINEAR, rounds=8), sample_size=3)
+    activity = activity_of(run.account, NAMES, 500)
+    assert [name for name, cells in activity.items() if OFFLINE in cells] == dead
+    assert activity[dead[0]][-1] == OFFLINE
+    (tested,) = [entry.values for entry in run.entries if "chosen_step" in entry.values]
+    assert list(seen.activity["metrics"].items()) == [
+        (name, tested[name]) for name in ("clients.test_accuracy", "clients.test_loss")
+    ]
+
+
+def test_only_an_outage_that_cuts_a_call_short_counts_in_an_open_run():
+    answered = Period("call", 0, 1, target="pi1/trainer")
+    cut_short = Period("call", 0, 3, target="pi2/trainer", answered=False)
+    rest, outage = (Period("outage", 2, 5, target=name) for name in ("pi1", "pi2"))
+    account = StoredAccount(samples=[answered, cut_short, rest, outage])
+    assert account.without_rests([]).samples == [answered, cut_short, outage]
 
 
 def test_the_recorded_draw_seed_decides_the_cohorts(tmp_path, monkeypatch):

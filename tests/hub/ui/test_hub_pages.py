@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import datetime
 import re
+from dataclasses import replace
 from html import unescape
 
 import pytest
 
-from roleml.hub.common.messages import DeviceView, Overview, RunView
+from roleml.hub.common.messages import DeviceView, Overview, RunView, SiteModel
 from roleml.hub.ui.hub_pages import overview_page, run_banner
 from roleml.hub.ui.layout import RunFilter
 
@@ -28,6 +29,22 @@ def test_open_runs_come_first_and_then_the_newest_ended_ones() -> None:
     ]
     assert "<b>2 of 3</b>sites online" in page
     assert "None" not in page
+
+
+def test_each_model_name_has_its_history_with_the_scores_and_the_model_in_use() -> None:
+    night = RunView(0, "alice", "nightly", "finished", deliver_as="wear")
+    runs = [replace(night, number=n, metrics={"clients.test_mae": n / 10}) for n in range(1, 11)]
+    runs[-1] = replace(runs[-1], held_back="it is <worse>")
+    devices = [DeviceView("a", "free", models=[SiteModel("alice", "wear", 2, 2)])]
+    page = overview_page(Overview("alice", runs, devices, models_in_use=[2]))
+    shown, folded = page.partition("<h3>alice/wear</h3>")[2].partition("<h2>")[0].split("2 earlier runs")
+    rows = [re.sub("<.*?>", " ", row).split() for row in re.findall("<tr>(.*?)</tr>", shown)]
+    assert rows[0][-1] == "test_mae"
+    assert rows[1] == ["10", "held", "back:", "it", "is", "&lt;worse&gt;", "1"]
+    assert rows[-1] == ["2", "in", "use", "1", "0.2"]
+    assert re.findall(r'href="runs/(\d+)/', folded) == ["3", "1"]
+    assert "<dt>model</dt><dd>alice/wear of run 2</dd>" in page
+    assert "Needs attention" not in page
 
 
 def test_an_empty_hub_says_how_to_begin() -> None:
