@@ -8,15 +8,18 @@ from roleml.core.advisories import advisory
 from roleml.experiments.short_form.looking.models import framework_for, trial_of
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.common.options import DataOptions, listed
+from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.strings import key_of, some
 from roleml.library.data.data import Data
+from roleml.library.data.divided_data import outlier_warnings
 from roleml.library.data.in_python.item_sources import ItemSource
 from roleml.library.data.tables.renaming import UNKNOWN_COLUMNS
 from roleml.library.data.tables.table_source import TableSource, table_behind
+from roleml.library.data.tables.valid_ranges import columns_with_invalid_scale
 from roleml.shared.errors import option_error
 
 #: the options that name columns. The readers themselves refuse a `group` or `time_column` that they lack.
-_COLUMN_OPTIONS = ("target", "by", "columns", "ignore", "types", "rename", "text", "files")
+_COLUMN_OPTIONS = ("target", "by", "columns", "ignore", "types", "rename", "valid", "text", "files")
 
 
 def input_warnings(plan: Plan, data: Data | None) -> list[str]:
@@ -24,7 +27,7 @@ def input_warnings(plan: Plan, data: Data | None) -> list[str]:
 
     `data` is None if only real sites have them. Raise ValueError if `scale_pixels` cannot be honoured.
     """
-    warnings = list(_time_warnings(plan, data))
+    warnings = [*_time_warnings(plan, data), *_range_warnings(plan, data)]
     if data is None:
         return warnings
     if plan.given.get("scale_pixels") is False:
@@ -34,6 +37,8 @@ def input_warnings(plan: Plan, data: Data | None) -> list[str]:
         warnings += _unused_option_warnings(data)
     else:
         warnings += _unused_column_warnings(table, data.options)
+        if not plan.uses_columns:  # trees and statistics scale nothing
+            warnings += outlier_warnings(data)
     if not plan.options.test_only:
         warnings += _idle_client_warnings(data)
         if "batch_size" not in plan.given:
@@ -86,6 +91,27 @@ def _time_warnings(plan: Plan, data: Data | None) -> Iterator[str]:
         yield (
             f"the time column {name!r} is also an input, so the model must extrapolate to later times; write "
             f"'ignore: [{name}]', or list it in 'columns' to keep it"
+        )
+
+
+@advisory("the valid ranges")
+def _range_warnings(plan: Plan, data: Data | None) -> Iterator[str]:
+    """Yield warnings if `valid` names columns that a given schema lacks, or if its scales are not valid."""
+    given = plan.reading.get("schema") if data is None else data.options.schema
+    ranges = plan.options.valid
+    if not given or not ranges:
+        return
+    schema = Schema.of(given)
+    used = {key_of(name) for name in (*(column.name for column in schema.inputs), *schema.target)}
+    unused = [name for name in ranges if key_of(name) not in used]
+    if unused:
+        yield f"'valid' names {some(map(repr, unused))}, which the model does not use; remove or correct it"
+    spoilt = columns_with_invalid_scale(schema, ranges)
+    if spoilt and not plan.options.test_only:
+        origin = "'start_from'" if plan.options.start_from else "'schema'"
+        yield (
+            f"the scale of {some(map(repr, spoilt))} comes from {origin}, and was measured on values outside "
+            f"the range in 'valid'; to measure it again, train once without {origin}"
         )
 
 

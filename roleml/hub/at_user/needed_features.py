@@ -48,6 +48,7 @@ def needed_features(
         "loader_workers": any(options.get("loader_workers") is not None for options in readings_in(roles)),
         "reread_streams": any(options.get("reread_streams") is not None for options in readings_in(roles)),
         "scale_pixels": any(options.get("scale_pixels") is not None for options in readings_in(roles)),
+        "valid": any(options.get("valid") is not None for options in readings_in(roles)),
         "channel_axis": any(map(_has_channel_axis, readings_in(roles))),
         "groups in npz files": any(map(_groups_arrays, readings_in(roles))),
         "batch sizes of tests": any(options.get(REBATCHED_PARTS) for options in readings_in(roles)),

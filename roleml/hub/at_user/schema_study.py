@@ -14,8 +14,10 @@ from roleml.library.data.common.options import DIVISION, listed
 from roleml.library.data.common.schema import Input, Schema
 from roleml.library.data.common.strings import key_of, name_of, some
 from roleml.library.data.series.schemas import series_schema
+from roleml.library.data.tables.outliers import has_inflated_deviation, outlier_warning
+from roleml.library.data.tables.valid_ranges import range_of
 from roleml.runs.config_reader import find_step, steps_in
-from roleml.runs.statistics.text import describe_incomplete_sites
+from roleml.runs.statistics.text import describe_omitted_sites
 from roleml.shared.usage import CommandError
 
 OWN_SCHEMA = "add 'schema: !include schema.json'; a site makes that file with: roleml data ITS_DATA --json"
@@ -118,8 +120,8 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
         CommandError: the study lacks a column or the classes.
     """
     options = without_empty(options)
-    if incomplete := describe_incomplete_sites(study):
-        notes.say(f"warning: the study leaves out {incomplete}; a site that lacks an input cannot train")
+    for sites in describe_omitted_sites(study):
+        notes.say(f"warning: the study leaves out {sites}; a site that lacks a usable input cannot train")
     described = study["columns"] | study.get("unmeasured", {})
     columns = {key_of(name): {**column, "name": name} for name, column in described.items()}
     has_labels = options.get("target") is not False
@@ -164,6 +166,7 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
         inputs += map(_forecast_target, targets)
     if not inputs:
         raise CommandError(f"the study has no column from which to predict; check 'columns', or {OWN_SCHEMA}")
+    _warn_of_outliers([*(columns[key_of(each.name)] for each in inputs), *targets], options, notes)
     if not has_labels:
         return with_series_options(Schema("regression", inputs=inputs), options).to_dict()
     of_rows = Schema(
@@ -174,6 +177,19 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
         **_target_fields(targets, options, study["min_count"], notes),
     )
     return with_series_options(of_rows, options).to_dict()
+
+
+def _warn_of_outliers(columns: list[Options], options: Options, notes: ShownNotes) -> None:
+    """Name the columns whose scale a few values have set. Only the published totals of all sites count."""
+    names = [
+        column["name"]
+        for column in columns
+        if column["kind"] == "number"
+        and range_of(column["name"], options.get("valid")) is None
+        and has_inflated_deviation(column.get("all", {}))
+    ]
+    if names:
+        notes.say(f"warning: {outlier_warning(sorted(set(names)))}")
 
 
 def _dates_without_use(columns: Options, options: Options) -> list[str]:

@@ -20,7 +20,7 @@ from roleml.runs.settings import settings as values_in
 _DIVIDING = ("test", "validation", "group", "time_column", "by", "reader", "rename", "missing", "sheet")
 _CUTTING = ("window", "horizon", "series")
 #: The parts are stratified by the labels. A run without these options has the labels of `start_from`.
-_LABELLING = ("target", "task", "classes")
+_LABELLING = ("target", "task", "classes", "valid")
 
 
 def earlier_checksums(start: Path, options: Mapping[str, Any]) -> dict[str, str] | None:

@@ -50,6 +50,8 @@ class Use:
     smallest_sum: int = 1
     #: the name under which the site stores the run's final model; empty if it gets none
     delivers: str = ""
+    #: the ranges of the option `valid`, such as "temp [-40, 125]"
+    valid_ranges: list[str] = field(default_factory=list)
 
     @property
     def only_delivers(self) -> bool:
@@ -73,6 +75,7 @@ class Use:
             {*other.roles} <= {*self.roles}
             and other.data.keys() <= self.data.keys()
             and (self.columns is None or (other.columns is not None and {*other.columns} <= {*self.columns}))
+            and {*other.valid_ranges} <= {*self.valid_ranges}
             and promised <= {*other.protection}
             and other.signed <= self.signed
             and other.delivers in ("", self.delivers)
@@ -108,6 +111,7 @@ class Use:
         if rounds and self.ends_when_converged:
             rounds = f"up to {rounds}"
         columns = "all that the rules allow" if self.columns is None else ", ".join(self.columns)
+        ranges = ", ".join(self.valid_ranges)
         epsilon = "the site adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"
         protection = "; ".join(each for each in self.protection if each != SANDBOX)  # it hides no data
         protection = protection.replace("this device", "this site")  # see `Noise.__str__`
@@ -125,6 +129,7 @@ class Use:
             ("data", ", ".join(self.data) or "none"),
             ("reader", self.reader),
             ("columns", columns),
+            ("valid", ranges and f"{ranges}; other values count as missing"),
             ("protection", protection or "none"),
             ("sums", smallest_sum),
             ("epsilon", epsilon),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -24,7 +25,7 @@ from roleml.runs.config_reader import (
     steps_of,
 )
 from roleml.runs.settings import settings as values_in
-from roleml.shared.collections.nested import value_at
+from roleml.shared.collections.nested import mapping_at, value_at
 from roleml.shared.units import counted
 
 #: the options of data that name columns
@@ -122,6 +123,7 @@ class Proposal:
             roles=list(dict.fromkeys(map(class_of, self.own))),
             data=data_at(self.own, settings.data),
             columns=self._used_columns(),
+            valid_ranges=self._describe_valid_ranges(),
             protection=protection,
             epsilon=epsilon,
             signed=self.signed,
@@ -136,6 +138,11 @@ class Proposal:
             is_open=self.is_open,
             smallest_sum=self.smallest_sum(settings) if self.is_open else 1,
         )
+
+    def _describe_valid_ranges(self) -> list[str]:
+        """Return a phrase such as "temp [-40, 125]" for each range in the option `valid`."""
+        ranges = [each for reading in readings_in(self.own) for each in mapping_at(reading, "valid").items()]
+        return list(dict.fromkeys(f"{name} {json.dumps(ends, default=str)}" for name, ends in ranges))
 
     def _describe_rows_per_round(self) -> str:
         """Say on how many of the site's rows an update rests, or return "" if the run has no trainer."""
@@ -224,6 +231,7 @@ def columns_in(reading: Mapping[str, Any]) -> tuple[list[str], bool]:
     named = [
         reading.get(option) for option in _COLUMNS if (option, reading.get(option)) != ("series", "file")
     ]
+    named.append(list(mapping_at(reading, "valid")))
     inputs = [value_at(each, "name") for each in value_at(schema, "inputs") or ()]
     names = [
         str(name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter, defaultdict
 from collections.abc import Mapping
 from typing import Any
 
@@ -163,6 +164,24 @@ def common_kinds(tables: Descriptions) -> dict[str, str]:
 def lacking(tables: Descriptions, column: str) -> list[str]:
     """Return the clients without values in a column."""
     return [client for client, table in tables.items() if column not in table["filled"]]
+
+
+def mismatched_tables(tables: Descriptions) -> dict[str, list[str]]:
+    """Return the clients that disagree with the majority about the kind of a column, with those columns.
+
+    The majority is more than half of the clients that have the column. Without one, nobody is outvoted.
+    """
+    votes: dict[str, Counter[str]] = defaultdict(Counter)
+    for table in tables.values():
+        for name, kind in table["kinds"].items():
+            votes[name][kind] += 1
+    mismatched: dict[str, list[str]] = {}
+    for client, table in tables.items():
+        for name, kind in table["kinds"].items():
+            ((usual, count),) = votes[name].most_common(1)
+            if kind != usual and 2 * count > votes[name].total():
+                mismatched.setdefault(client, []).append(name)
+    return mismatched
 
 
 def incomplete_tables(tables: Descriptions) -> dict[str, list[str]]:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.core.advisories import OptionalSearch
 from roleml.core.logs import warn_once
 from roleml.library.caveats import Caveat
 from roleml.library.data.batching.batches import Batches, Share
@@ -35,12 +36,16 @@ from roleml.library.data.description import describe
 from roleml.library.data.leaks import find_leaks
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.reader_choice import open_source
+from roleml.library.data.series.window_source import input_rows
 from roleml.library.data.splits.divisions import error_of_division, warnings_of_division
 from roleml.library.data.splits.parts import Parts
 from roleml.library.data.splits.sample_hashes import checksum
 from roleml.library.data.splits.site_rules import apply_min_count, counted_indices, require_client
 from roleml.library.data.splits.targets import Targets
 from roleml.library.data.tables.far_values import column_scales
+from roleml.library.data.tables.outliers import find_outliers, outlier_warning
+from roleml.library.data.tables.table_source import TableSource
+from roleml.library.data.tables.valid_ranges import range_of
 from roleml.library.floors import floors, warn_owner
 from roleml.shared.errors import option_error
 
@@ -83,6 +88,8 @@ class Data:
         self.name = name
         self.source = source
         self.options = options
+        if isinstance(source, TableSource):
+            source.table.require_numbers()
         self.targets = targets = self._read_targets()
         self.warnings = [*source.warnings, *targets.warnings]
         self._division_error: tuple[str, str] | None = None
@@ -216,7 +223,29 @@ class Data:
         """The warnings that describe a site's values. With made-up scales, a run could search for these."""
         if not self._is_at_site:
             return []
-        return self.source.far_value_warnings(column_scales(self.schema.inputs))
+        warnings = self.source.far_value_warnings(column_scales(self.schema.inputs))
+        return [*warnings, *self._outlier_warnings()]
+
+    def _outlier_warnings(self) -> list[str]:
+        names = [name for name, has_outliers in self._outliers.items() if has_outliers]
+        return [outlier_warning(names)] if names else []
+
+    @cached_property
+    def _outliers(self) -> dict[str, bool]:
+        """A flag for each input or target of numbers without a `valid` range: True if it has outliers."""
+        source = self.source
+        if not isinstance(source, TableSource):
+            return {}
+        numbers = [column.name for column in self.schema.inputs if column.kind == "number"]
+        if self.schema.task == "regression":
+            numbers += source.target
+        flags = {name: False for name in numbers if range_of(name, self.options.valid) is None}
+        with OptionalSearch("the columns for outliers"):
+            rows = np.arange(len(source.table.rows))
+            if self.options.reconstructs:  # the other rows are meant to have anomalies
+                rows = input_rows(source, self.parts.indices("train"))
+            flags |= dict.fromkeys(find_outliers(source.table, flags, rows), True)
+        return flags
 
     def _make_share(self, part: str, client: int | str | None) -> Share:
         indices = self.indices(part, client)
@@ -534,6 +563,18 @@ class Data:
             _, mean, std = moments(rows[block] for block in blocks(np.arange(len(rows))))
             schema = replace(schema, target_mean=mean, target_std=std)
         return source.measure_inputs(schema, train, self.options)
+
+
+def outlier_warnings(data: Data) -> list[str]:
+    """Return a warning that names the columns with outliers, if there are any."""
+    return data._outlier_warnings()
+
+
+def outliers_at_site(dataset: object) -> dict[str, bool]:
+    """Flag the columns with outliers in the table behind a site's batches. Return `{}` for other datasets."""
+    if not isinstance(dataset, Batches) or not dataset.dataset.data._is_at_site:
+        return {}
+    return dataset.dataset.data._outliers
 
 
 def with_unread_streams(read_later: Callable[..., Data]) -> Data:

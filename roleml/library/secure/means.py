@@ -1,7 +1,8 @@
-"""Means of metrics over the samples of all clients, as terms of a secure sum."""
+"""The terms of a secure sum for the clients' mean metrics, and for their columns with outliers."""
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Mapping
 from typing import Any
@@ -10,6 +11,8 @@ from roleml.library.models.arrays import as_array, is_numeric
 from roleml.library.secure.vector import LARGEST_FLOAT, Arrays
 
 SAMPLES, PREFIX = "samples", "metrics."
+#: the start of the name of the term that counts the clients with outliers; the names of the columns follow
+OUTLIERS = "outliers in "
 
 
 def metric_terms(samples: float, metrics: Mapping[str, Any]) -> dict[str, Any]:
@@ -32,3 +35,19 @@ def means_of(total: Arrays) -> dict[str, tuple[float, int]]:
         name: (weighted / samples if count > 1 and samples else math.nan, round(count))
         for name, (weighted, samples, count) in sums.items()
     }
+
+
+def outlier_terms(flags: Mapping[str, bool]) -> dict[str, Any]:
+    """Return a client's term that has 1 for each column with outliers, or `{}` without columns."""
+    return {OUTLIERS + json.dumps(list(flags)): list(map(int, flags.values()))} if flags else {}
+
+
+def columns_with_outliers(total: Arrays) -> list[str]:
+    """Return the columns that any client has flagged in a sum of `outlier_terms`."""
+    return [
+        column
+        for name, counts in total.items()
+        if name.startswith(OUTLIERS)
+        for column, count in zip(json.loads(name.removeprefix(OUTLIERS)), counts, strict=True)
+        if count
+    ]

@@ -17,7 +17,13 @@ from roleml.library.analytics.client import TableClient
 from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import Columns, find_categories
 from roleml.library.analytics.server import TableServer
-from roleml.library.analytics.table import by_name, common_kinds, incomplete_tables, lacking
+from roleml.library.analytics.table import (
+    by_name,
+    common_kinds,
+    incomplete_tables,
+    lacking,
+    mismatched_tables,
+)
 from roleml.library.floors import floors
 from roleml.library.statistics.differences import differences
 from roleml.library.statistics.figures import (
@@ -33,6 +39,11 @@ from roleml.library.statistics.options import StatisticsOptions
 from roleml.shared.suggestions import did_you_mean
 
 SHARE = "ROLEML_SHARE"
+#: the reasons why an open run leaves out a site: the key in the result, the search, and the words of an error
+_FAULTS = (
+    ("mismatched", mismatched_tables, "has another kind of values in the column"),
+    ("incomplete", incomplete_tables, "lacks the column"),
+)
 
 
 class StatisticsClient(TableClient):
@@ -115,14 +126,17 @@ class StatisticsServer(TableServer):
         options, answers = self.options, self.each("describe", {})
         tables = by_name(answers)
         names.update(zip(answers, tables, strict=True))
-        incomplete = {} if self._fleet_size() is None else incomplete_tables(tables)
-        if incomplete:  # a few misconfigured sites must not take a column from the whole fleet
-            first = min(incomplete)
-            self._leave_out_of_sample(
-                [client for client in answers if names[client] in incomplete],
-                f"{first} lacks the column {incomplete[first][0]!r}",
-            )
-            tables = {names[client]: answers[client] for client in self.members}
+        omitted = {}
+        for key, find, fault in _FAULTS if self._fleet_size() is not None else ():
+            faulty = find(tables)
+            if faulty:  # a few sick or misconfigured sites must not take a column from the whole fleet
+                omitted[key] = faulty
+                first = min(faulty)
+                self._leave_out_of_sample(
+                    [client for client in answers if names[client] in faulty],
+                    f"{first} {fault} {faulty[first][0]!r}",
+                )
+                tables = {names[client]: answers[client] for client in self.members}
         layout, noise = self._layout(common_kinds(tables)), 0.0
         unmeasured = {}
         for name, described in list(layout.items()):
@@ -158,7 +172,7 @@ class StatisticsServer(TableServer):
             "noise": {"epsilon": options.epsilon, "delta": options.delta, "std": noise} if noise else None,
             "columns": columns,
             **({"unmeasured": unmeasured} if unmeasured else {}),
-            **({"incomplete": incomplete} if incomplete else {}),
+            **omitted,
         }
 
     def _layout(self, kinds: Mapping[str, str]) -> Layout:

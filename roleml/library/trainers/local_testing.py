@@ -13,6 +13,7 @@ from roleml.core.actor.elements import ElementInstance
 from roleml.core.role.base import Role
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
+from roleml.library.data.divided_data import outliers_at_site
 from roleml.library.data.generic.counting import Passes, count_samples, shown_pass
 from roleml.library.data.generic.views import DatasetViewFactory
 from roleml.library.models.bases import Testable
@@ -109,6 +110,8 @@ class LocalTester:
                 answer["tally"] = tally.to_message(with_pixels=is_simulated(self._role))
             if part == "test" and has_groups(data()):
                 answer["has_groups"] = True
+            if part == "test" and (outliers := outliers_at_site(data())):
+                answer["outliers"] = outliers
         if samples:
             answer.update(data_size=samples, metrics=metrics)
         return answer, metrics

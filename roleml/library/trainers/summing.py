@@ -14,7 +14,7 @@ from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Args, Payloads
 from roleml.library.rounds.metrics import as_number, checked_test, failed_loss
 from roleml.library.scoring.tally import Tally
-from roleml.library.secure.means import metric_terms
+from roleml.library.secure.means import metric_terms, outlier_terms
 from roleml.library.secure.role import KEYS, Summand
 from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.library.trainers.local_training import LocalTrainer, Request
@@ -57,6 +57,7 @@ class SummingTrainer(BaseModelMaintainer, Summand):
                 tally = Tally(args.get("scores", ()))
                 tally.add(answer.get("tally", {}))
                 terms = metric_terms(samples, metrics) | tally.to_terms()
+                terms |= outlier_terms(answer.get("outliers", {}))
                 request = ["evaluate", dict(args), dict(payloads)]
                 receipt = self.hold(caller, terms, request=request, threshold=self.updates.threshold)
             return {"part": answer.get("part"), "receipt": receipt}

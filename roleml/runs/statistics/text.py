@@ -83,16 +83,17 @@ def findings(column: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         )
 
 
-def describe_incomplete_sites(study: Mapping[str, Any]) -> str:
-    """Count the sampled sites that an open run has left out since they lack columns, or return ""."""
-    incomplete = study.get("incomplete")
-    if not incomplete:
-        return ""
-    columns = sorted({name for names in incomplete.values() for name in names})
-    return (
-        f"{counted(len(incomplete), 'site')} ({some_of(sorted(incomplete))}) without values in columns "
-        f"that most sites have: {some_of(list(map(repr, columns)))}"
-    )
+def describe_omitted_sites(study: Mapping[str, Any]) -> Iterator[str]:
+    """Name the sampled sites that an open run has left out because of their columns, for each reason."""
+    reasons = {
+        "incomplete": "without values in columns that most sites have",
+        "mismatched": "with columns of another kind than at most sites, such as words instead of numbers",
+    }
+    for key, reason in reasons.items():
+        sites = study.get(key)
+        if sites:
+            columns = sorted({repr(name) for names in sites.values() for name in names})
+            yield f"{counted(len(sites), 'site')} ({some_of(sorted(sites))}) {reason}: {some_of(columns)}"
 
 
 def notes(study: Mapping[str, Any]) -> Iterator[str]:
@@ -102,8 +103,8 @@ def notes(study: Mapping[str, Any]) -> Iterator[str]:
             f"These figures are of a sample: {len(study['clients']):,} of {study['sampled_from']:,} sites. "
             "Sites that are often online are more likely to be in it."
         )
-    if incomplete := describe_incomplete_sites(study):
-        yield f"These figures leave out {incomplete}."
+    for sites in describe_omitted_sites(study):
+        yield f"These figures leave out {sites}."
     if study["absent"]:
         yield f"Not in these figures, since they did not answer: {', '.join(study['absent'])}."
     if study["min_count"] > 1:

@@ -241,6 +241,8 @@ class EarlierModel:
         Add a warning for each such option that the user has set differently, and for missing `transforms`.
         """
         options = dict(user_options)
+        if self._options.get("valid"):
+            options.setdefault("valid", self._options["valid"])
         implied = {"normalize": bool(self.schema.inputs), "scale_pixels": True}
         for name in _PREPROCESSING_OPTIONS:
             default = implied.get(name, getattr(DataOptions, name))

@@ -61,7 +61,7 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
         for name in earlier_options.get("model_args") or ():
             module_arguments.get("arguments", {}).pop(name, None)
         require_only_guesses(SampleFormat({}, {}, module_arguments))
-    not_inherited = list(OF_FILES)
+    not_inherited = [name for name in OF_FILES if name != "valid"]  # ranges describe the model, not a file
     if "batch_size" in earlier_options or not options.get("raw"):  # else it is that of the user's loader
         not_inherited.append("batch_size")
     options = {name: value for name, value in options.items() if name not in not_inherited}

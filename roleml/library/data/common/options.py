@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping, Set, Sized
 from dataclasses import dataclass, fields
-from numbers import Integral
+from numbers import Integral, Real
 from typing import Annotated, Any, Literal, get_args
 
 from roleml.core.builders.option_values import check_range
@@ -22,7 +23,7 @@ DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
 #: the options that take an array with a value for each sample, in place of the name of a column
 PER_SAMPLE = ("by", "group")
 #: the options of data that say how a table is written
-OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
+OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "valid", "sheet", "rename")
 #: the argument of `read` with which a continued run gets its schema and parts: see `decisions.py`
 STORED_DECISIONS = "stored_decisions"
 #: the argument of `batches` with which a real site shuffles like the simulated client of that number
@@ -258,6 +259,14 @@ class ReadOptions:
         list[Any] | None,
         Option(
             "additional markers of a missing value, such as -999",
+            group=HelpGroup.TABLES,
+            for_statistics=True,
+        ),
+    ] = None
+    valid: Annotated[
+        dict[str, Any] | None,
+        Option(
+            "the valid range by column, as in {temp: [-40, 125]}; other values count as missing",
             group=HelpGroup.TABLES,
             for_statistics=True,
         ),
@@ -524,6 +533,7 @@ class DataOptions(BatchOptions, ReadOptions):
                 raise option_error(
                     "rename", f"has true or false for {name!r}; put yes, no and the like in quotes"
                 )
+        check_valid_ranges(self.valid)
         if len(self.ways) > 1:
             raise option_error(self.ways[0], f"and {self.ways[1]!r} both divide the samples; remove one")
         if isinstance(self.transforms, Mapping):
@@ -559,6 +569,22 @@ class DataOptions(BatchOptions, ReadOptions):
         """
         value = getattr(self, part)
         return float(value) if isinstance(value, int | float) else 0.0
+
+
+def check_valid_ranges(ranges: object) -> None:
+    """Raise ValueError unless the option `valid` is None, or has a lower and an upper end for each column."""
+    if not isinstance(ranges, Mapping | None):
+        raise option_error(
+            "valid", f"is {ranges!r}; write a range for each column, as in {{temp: [-40, 125]}}"
+        )
+    for name, given in (ranges or {}).items():
+        ends = [end for end in listed(given) if end is not None]
+        numbers = [float(end) for end in ends if isinstance(end, Real) and not isinstance(end, bool)]
+        is_pair = isinstance(given, list | tuple) and len(given) == 2 and len(numbers) == len(ends)
+        if not (is_pair and all(map(math.isfinite, numbers)) and numbers == sorted(numbers)):
+            raise option_error(
+                "valid", f"has {given!r} for {name!r}; write [low, high], with null for an open end"
+            )
 
 
 def has_sample_values(value: Any) -> bool:

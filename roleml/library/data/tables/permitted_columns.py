@@ -55,7 +55,7 @@ def _require_only_grouping(group: str, options: ReadOptions, rules: Sequence[Map
     schema = options.schema or {}
     renamed = options.rename or {}
     named = [each["name"] for each in schema.get("inputs", ())]
-    named += [*(options.types or {}), *renamed]
+    named += [*(options.types or {}), *(options.valid or {}), *renamed]
     named += [new for new in renamed.values() if not isinstance(new, Mapping)]
     named += listed(schema.get("target"))
     for value in (

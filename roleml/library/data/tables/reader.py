@@ -125,6 +125,13 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     if names == ["text"]:
         kinds["text"] = "text"
     kinds |= dict.fromkeys(by, "category")
+    # New samples may lack a column, such as the target. `input_warnings` compares the names with a schema.
+    ranged = [name for name in options.valid or () if not schema or key_of(name) in map(key_of, names)]
+    for name in resolve_columns("valid", ranged):
+        if kinds.setdefault(name, "number") != "number" or name in group + time + series + marks:
+            raise option_error(
+                "valid", f"has {name!r}, which is not an input or target of numbers; remove it"
+            )
 
     # 3. Read the columns that are needed.
     splits = [name for name in names if key_of(name) in ("split", "part", "set", "subset")]
@@ -176,6 +183,9 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     renamed = zip((name for grid in grids for name in grid.names), written_names, strict=True)
     headings = {name: written for name, written in renamed if name in readable}
     source.structure += withheld_identifiers(table, pieces, headings, required)
+    if options.valid:  # only now, so that no range can disguise an identifier
+        table.drop_invalid_values(options.valid)
+        source.take = table.rows.__getitem__
 
     # 4. Guess the image files, the target and the inputs, unless the options name them.
     candidates = [

@@ -22,6 +22,7 @@ from roleml.library.data.tables.cells import (
     parse_floats,
 )
 from roleml.library.data.tables.grid import Grid
+from roleml.library.data.tables.valid_ranges import range_of
 from roleml.library.data.tables.values import (
     UNKNOWN,
     Percent,
@@ -59,6 +60,8 @@ class ColumnSurvey:
         self.missing = {name_of(marker).lower() for marker in listed(options.missing)}
         #: the cells that are missing among numbers and dates, in lower case
         self.missing_markers = UNKNOWN | self.missing if self.missing else UNKNOWN
+        #: True if the option `valid` names the column, so that any cell other than a number is missing
+        self.has_range = range_of(name, options.valid) is not None
         #: the number of cells of each kind: number, date, vector and word
         self.counts = Counter[str]()
         #: the first different words, and the first different cells of any kind
@@ -305,6 +308,8 @@ class ColumnSurvey:
                 result[places] = dates
                 return result
         values = [self._parse_cell(kind, cell) for cell in words]
+        if self.has_range:
+            values = [np.nan if value is None else value for value in values]
         if None in values:
             at = places[values.index(None)]
             raise ValueError(

@@ -13,12 +13,13 @@ import numpy as np
 
 from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.common.progress import Progress
-from roleml.library.data.common.reader_tools import Array, SpooledArray
+from roleml.library.data.common.reader_tools import Array, SpooledArray, blocks
 from roleml.library.data.common.strings import is_code, key_of, normalise_typography, normalise_whitespace
 from roleml.library.data.tables.cells import Cells, Words, parse_column
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Chunk, Grid, check_size
 from roleml.library.data.tables.survey import ColumnSurvey, Style, infer_column_type
+from roleml.library.data.tables.valid_ranges import Ranges, invalid_rows, range_of
 from roleml.library.data.tables.values import MISSING, is_number_or_date
 
 
@@ -40,6 +41,8 @@ class Column:
     style: Style = field(default_factory=dict)
     #: True if its first dates have no day, as in 2021-03
     has_months: bool = False
+    #: True if most of its cells count as missing under the option `valid`, since they are not numbers
+    lacks_numbers: bool = False
 
     @property
     def place(self) -> slice:
@@ -125,6 +128,32 @@ class Table:
             )
         return values
 
+    def drop_invalid_values(self, ranges: Ranges) -> None:
+        """Replace `rows` by a copy in which the values outside their columns' ranges are missing."""
+        masks = {}
+        for name, column in self.columns.items():
+            ends = range_of(name, ranges)
+            if ends is not None:
+                masks[column.at] = invalid_rows(self.values(name), *ends)
+                column.filled -= int(np.count_nonzero(masks[column.at]))
+        if not any(mask.any() for mask in masks.values()):
+            return
+        with SpooledArray() as rows:
+            for indices in blocks(np.arange(len(self.rows))):
+                block = self.rows[indices]
+                for at, mask in masks.items():
+                    block[mask[indices], at] = np.nan
+                rows.add(block.tobytes())
+            self.rows = rows.array(np.float64).reshape(self.rows.shape)
+
+    def require_numbers(self) -> None:
+        """Raise ValueError if a column with a valid range has mostly other cells, as from a dead sensor."""
+        for name in (name for name, column in self.columns.items() if column.lacks_numbers):
+            raise ValueError(
+                f"most cells in the column {name!r} are not numbers, although 'valid' has a range for it; "
+                "repair their source, or list these cells in 'missing'"
+            )
+
     def files_with(self, name: str, categories: Collection[str]) -> list[str]:
         """Return the names of the files in which the column `name` has any of these categories."""
         column = self.columns[name]
@@ -155,7 +184,9 @@ class Table:
             has_months = kind == "date" and not any(
                 is_number_or_date(cell) for each in surveys for cell in each.distinct
             )
-            columns[name] = Column(kind, offset, shape, has_months=has_months)
+            counts = sum((each.counts for each in surveys if each.has_range), Counter[str]())
+            lacks_numbers = 2 * counts["number"] < counts.total()
+            columns[name] = Column(kind, offset, shape, has_months=has_months, lacks_numbers=lacks_numbers)
             offset += math.prod(shape)
         return columns
 

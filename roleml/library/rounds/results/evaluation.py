@@ -14,6 +14,7 @@ from roleml.core.role.types import Message
 from roleml.library.algorithms.registry import ALGORITHMS, has_personal_models
 from roleml.library.data.batching.batches import Batches
 from roleml.library.data.generic.counting import Passes, shown_pass
+from roleml.library.data.tables.outliers import outlier_warning
 from roleml.library.models.arrays import named
 from roleml.library.models.observed import is_read_on_demand
 from roleml.library.rounds.aggregation import Aggregation
@@ -37,7 +38,7 @@ from roleml.library.scoring.partial_sums import guarded_scores
 from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import PIXELS, Tally, check_scores
 from roleml.library.scoring.uncertainty import interval_of_accuracy, intervals_of
-from roleml.library.secure.means import means_of
+from roleml.library.secure.means import columns_with_outliers, means_of
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.secure.vector import Arrays
 from roleml.shared.accounting.scopes import measuring
@@ -46,6 +47,12 @@ from roleml.shared.deadline import Deadline
 
 class NoTestSetError(RuntimeError):
     """No client has tested a model, since the clients have no `dataset_test`."""
+
+
+def warn_of_outliers(columns: Collection[str], logger: logging.Logger) -> None:
+    """Name the columns in which any site has found outliers, but not these sites."""
+    if columns:
+        warn_once(logger, outlier_warning(sorted(columns)))
 
 
 class Measuring:
@@ -105,6 +112,7 @@ class Measuring:
         tests: dict[str | None, dict[str, Any]] = {}
         tallies: dict[str | None, Tally] = {}
         clients_with_groups = []
+        with_outliers: set[str] = set()
 
         def take(answer: Answer, part: str | None) -> None:
             size, metrics = checked_test(answer.value)
@@ -119,8 +127,10 @@ class Measuring:
             tests.setdefault(part, {})[str(answer.client)] = size, of_part(part, metrics), tally
             if answer.value.get("has_groups"):
                 clients_with_groups.append(answer.client)
+            with_outliers.update(name for name, flag in named(answer.value.get("outliers")).items() if flag)
 
         self._dispatch_tests(answers, take, logger)
+        warn_of_outliers(with_outliers, logger)
         self.tests = tests
         found = summary([test[:2] for each in tests.values() for test in each.values()], goal.mode_of)
         for of_one_part in tests.values():
@@ -158,6 +168,7 @@ class Measuring:
             for client, reason in total.failed.items():
                 logger.warning("the test of %s is not in the sum: %s", client, reason)
             self._testers -= held.keys() - set(total.clients)
+            warn_of_outliers(columns_with_outliers(total.values), logger)
             tests[part] = dict.fromkeys(map(str, total.clients))
             is_complete = self._testers >= set(everyone)
             found |= self._scores_of_sum(total.values, part, total.clients, is_complete=is_complete)
