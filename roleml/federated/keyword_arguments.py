@@ -209,6 +209,8 @@ class TrainKeywords(TypedDict, total=False):
     """the encoding of text files, such as cp1251."""
     missing: Sequence[Any] | Array | None
     """additional markers of a missing value, such as -999."""
+    valid: Mapping[str, Any] | None
+    """the valid range by column, as in {temp: [-40, 125]}; other values count as missing."""
     sheet: str | None
     """the sheet of an Excel workbook."""
     size: Integer | None
@@ -316,6 +318,8 @@ class StatisticsKeywords(TypedDict, total=False):
     """the encoding of text files, such as cp1251."""
     missing: Sequence[Any] | Array | None
     """additional markers of a missing value, such as -999."""
+    valid: Mapping[str, Any] | None
+    """the valid range by column, as in {temp: [-40, 125]}; other values count as missing."""
     sheet: str | None
     """the sheet of an Excel workbook."""
     reader: str | Callable[..., Any] | None

@@ -105,6 +105,10 @@ AREAS = [f"{area}.5" for area in range(60, 73)]
     [
         ({"area": [*AREAS, "-999", "-999.0", "?", "-", "inf"]}, {"missing": [-999]}),
         (
+            {"area": [*AREAS, "65535", "ERR"], "age": ["-1", "0", "7"]},
+            {"valid": {"Area": [0, 70.5], "age": [0, None]}},
+        ),
+        (
             {"area": [*AREAS, "Unknown"], "roof": ["flat", "9", "tiled"], "built": ["2001-03-04", "unknown"]},
             {"missing": ["unknown", 9]},
         ),

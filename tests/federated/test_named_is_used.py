@@ -98,6 +98,11 @@ def check_rename(name: str) -> bool:
     return list(x[0] == 99) == [each == name for each in ("row", "a", "b")]
 
 
+def check_valid(name: str) -> bool:
+    x = trained_on(valid={name: [0, 8]})[-1][0]
+    return list(x.max(axis=0) == 8) == [each == name for each in ("row", "a", "b")]
+
+
 def check_types(name: str) -> bool:
     return bool(trained_on(types={name: "category"})[-1][0].shape[1] == 2 + len(set(TABLE[name])))
 
@@ -211,6 +216,7 @@ def test_a_name_changes_the_run_and_one_without_a_match_is_reported(option: str,
             "ignore": [UNKNOWN],
             "types": {UNKNOWN: "number"},
             "rename": {UNKNOWN: "c"},
+            "valid": {UNKNOWN: [0, 1]},
         }
         unknown = {option: forms.get(option, UNKNOWN)}
         runs = [partial(train, "mlp", source, size=2) for source in other_sources()]

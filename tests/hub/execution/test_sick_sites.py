@@ -9,9 +9,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.schema_study import schema_from_study, study_options
 from roleml.hub.at_user.shown_notes import ShownNotes
+from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.common.messages import Assignment
 from roleml.hub.site_rules.policy import judge_run
 from roleml.hub.site_rules.rules import Columns
@@ -133,3 +135,10 @@ def test_an_owner_sees_the_ranges_and_her_rule_for_columns_covers_them():
     assert use.covers(judged(VALID))
     assert not use.covers(judged({"age": [0, 89]}))
     assert "forbids the column 'pay'" in judged({"pay": [0, 9]}, columns={"patients": Columns(never=["pay"])})
+
+
+@pytest.mark.parametrize("section", [{"federated": OPTIONS}, {"statistics": {"data": "patients"}}])
+def test_a_wrong_range_is_rejected_before_any_site_is_asked(section):
+    config = {name: {**options, "valid": {"age": [9, 1]}} for name, options in section.items()}
+    with pytest.raises(ConfigError, match=r"write \[low, high\]"):
+        Preparation(Draft(Path("run.yaml"), config).with_fleet({}), ShownNotes(print)).check()

@@ -29,6 +29,7 @@ from roleml.library.data.common.options import (
     IN_STEPS,
     REBATCHED_PARTS,
     DataOptions,
+    check_valid_ranges,
 )
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import Data, read, read_streams
@@ -398,6 +399,7 @@ def _reading_at_sites(options: Mapping[str, Any], schema: Mapping[str, Any]) -> 
     """Return the options with which each site reads all its data. Raise ValueError if no site could."""
     reading = {key: value for key, value in options.items() if key not in DIVISION}
     reading["schema"] = dict(schema)
+    check_valid_ranges(reading.get("valid"))
     is_series = schema.get("window") or schema.get("reconstructs")
     if is_series or reading.keys() & SERIES_OPTIONS:
         checked = DataOptions(**{key: reading[key] for key in DATA_KEYS if key in reading})
