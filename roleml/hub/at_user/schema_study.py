@@ -120,8 +120,8 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
         CommandError: the study lacks a column or the classes.
     """
     options = without_empty(options)
-    for sites in describe_omitted_sites(study):
-        notes.say(f"warning: the study leaves out {sites}; a site that lacks a usable input cannot train")
+    for omitted in describe_omitted_sites(study):
+        notes.say(f"warning: the study leaves out {omitted}; a site that lacks a usable input cannot train")
     described = study["columns"] | study.get("unmeasured", {})
     columns = {key_of(name): {**column, "name": name} for name, column in described.items()}
     has_labels = options.get("target") is not False

@@ -574,7 +574,7 @@ def outliers_at_site(dataset: object) -> dict[str, bool]:
     """Flag the columns with outliers in the table behind a site's batches. Return `{}` for other datasets."""
     if not isinstance(dataset, Batches) or not dataset.dataset.data._is_at_site:
         return {}
-    return dataset.dataset.data._outliers
+    return dict(dataset.dataset.data._outliers)
 
 
 def with_unread_streams(read_later: Callable[..., Data]) -> Data:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from roleml.library.data.builtin.cifar_10.reader import is_cifar, read_cifar
 from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.common.reader_tools import Piece
 from roleml.library.data.common.source import Source
@@ -27,6 +28,7 @@ class Reader(NamedTuple):
 
 READERS = [
     Reader("files of LEAF", is_leaf, read_leaf),
+    Reader("CIFAR files", is_cifar, read_cifar),
 ]
 
 

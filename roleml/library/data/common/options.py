@@ -579,7 +579,7 @@ def check_valid_ranges(ranges: object) -> None:
         )
     for name, given in (ranges or {}).items():
         ends = [end for end in listed(given) if end is not None]
-        numbers = [float(end) for end in ends if isinstance(end, Real) and not isinstance(end, bool)]
+        numbers = [float(end) for end in ends if not isinstance(end, bool) and isinstance(end, Real)]
         is_pair = isinstance(given, list | tuple) and len(given) == 2 and len(numbers) == len(ends)
         if not (is_pair and all(map(math.isfinite, numbers)) and numbers == sorted(numbers)):
             raise option_error(

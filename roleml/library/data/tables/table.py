@@ -144,7 +144,7 @@ class Table:
                 for at, mask in masks.items():
                     block[mask[indices], at] = np.nan
                 rows.add(block.tobytes())
-            self.rows = rows.array(np.float64).reshape(self.rows.shape)
+            self.rows = rows.array(np.float64).reshape(len(self.rows), self._width)
 
     def require_numbers(self) -> None:
         """Raise ValueError if a column with a valid range has mostly other cells, as from a dead sensor."""
