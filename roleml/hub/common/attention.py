@@ -57,7 +57,7 @@ def group_by_problem(devices: Sequence[DeviceView]) -> dict[str, list[str]]:
     for device in devices:
         for kind, text in _problems_of(device):
             by_kind[kind].setdefault(text, []).append(device.name)
-    groups = {}
+    groups: dict[str, list[str]] = {}
     for kind, names_by_text in by_kind.items():
         frequent_first = sorted(names_by_text.items(), key=lambda item: -len(item[1]))
         groups.update(frequent_first[:MOST_PROBLEMS])

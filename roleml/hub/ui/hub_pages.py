@@ -59,10 +59,11 @@ def overview_page(overview: Overview, run_filter: RunFilter = ALL_RUNS) -> str:
 
 def _attention_section(devices: list[DeviceView]) -> str:
     """Return the HTML of each problem with the sites that have it, or nothing if all are well."""
+    by_name = {device.name: device for device in devices}
     rows = [
         folded_row(counted(len(names), "site"), "", problem, note(", ".join(names)))
         if names[1:]
-        else folded_row(names[0], "", problem, "")
+        else folded_row(names[0], "", problem, note(_site_facts(by_name[names[0]])))
         for problem, names in group_by_problem(devices).items()
     ]
     if not rows:

@@ -23,7 +23,7 @@ PAGE_STYLE = """<style>
 .card p { margin: .2rem 0 0; } .card .progress { margin: .5rem 0; }
 .cards p { -webkit-box-orient: vertical; -webkit-line-clamp: 8; display: -webkit-box; overflow: hidden; }
 .row { align-items: center; display: flex; gap: .6rem; } .row > :first-child { margin-right: auto; }
-.row a, .back { color: var(--ink); font-weight: 600; text-decoration-color: var(--soft); }
+.row a, .back, td a { color: var(--ink); font-weight: 600; text-decoration-color: var(--soft); }
 .mark { color: var(--soft); flex: none; font-size: .8rem; }
 .mark.running, .mark.busy { color: var(--accent); } .mark.paused, .mark.waiting { color: var(--warn); }
 .mark.failed, .mark.refused, .mark.offline { color: var(--bad); }

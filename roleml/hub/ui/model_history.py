@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from html import escape
 
+from roleml.hub.common.delivery import UNDELIVERABLE
 from roleml.hub.common.messages import OPEN, Overview, RunView
 from roleml.hub.common.status_text import local_time
 from roleml.runs.pages.charts import table
@@ -64,4 +65,6 @@ def _describe_fate(run: RunView, *, is_in_use: bool) -> str:
         return '<span class="mark in-use">in use</span>'
     if run.state != "finished":
         return escape(f"none: {run.state}")
-    return escape(f"held back: {run.held_back}" if run.held_back else "not in use")
+    if run.held_back:
+        return escape(f"held back: {run.held_back}")
+    return escape(run.delivery) if run.delivery.startswith(UNDELIVERABLE) else "no longer offered"
