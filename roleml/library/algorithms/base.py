@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.declarations import declared
+from roleml.library.models.batch_terms import adding_batch_term
 from roleml.library.models.entries import Entries
 from roleml.library.models.turns import moving_along
 from roleml.shared.added import Added
 
 Params = Mapping[str, Any]
 Answers = Mapping[RoleInstanceID, Mapping[str, Any]]
+
+
+def _without_trainer(*_: object) -> Any:
+    raise RuntimeError("this LocalTraining was not made by a trainer, so it has no batches and no rate")
 
 
 @dataclass
@@ -29,6 +34,33 @@ class LocalTraining:
     """Trains for the epochs of this round, and returns the metrics. Their names get the given prefix."""
     metrics: dict[str, Any] = field(default_factory=dict)
     """The metrics of the last epoch, which are sent to the server."""
+    epochs: int = field(default=1, kw_only=True)
+    """The number of epochs in this round. With `local_steps`, it is 1."""
+    read_batches: Callable[[bool], Iterator[Any]] = field(default=_without_trainer, kw_only=True)
+    """The trainer's function behind `batches`."""
+    read_lr: Callable[[], float] = field(default=_without_trainer, kw_only=True)
+    """The trainer's function behind `lr`."""
+
+    @property
+    def lr(self) -> float:
+        """The learning rate of a torch model in this round, after any schedule."""
+        return self.read_lr()
+
+    def batches(self, *, measuring: bool = False) -> Iterator[Any]:
+        """Return the training batches of one epoch, for an algorithm that takes its own steps.
+
+        With `local_steps`, these are the next so many batches. A torch model gets tensors on its device. Its
+        module is set to training mode, and its optimiser has the round's learning rate during the pass.
+        The next call of `batches` or `train` ends the pass.
+
+        Args:
+            measuring: return all training batches, and set the module to evaluation mode. Such a pass, as for
+                a loss or for class counts, takes simulated time, but does not count as training.
+
+        Raises:
+            CallerError: the client uses record-level differential privacy.
+        """
+        return self.read_batches(measuring)
 
     def params(self) -> Any:
         """Return a copy of the model's current parameters."""
@@ -43,6 +75,7 @@ class LocalTraining:
         *,
         prefix: str = "",
         tensors: Sequence[dict[str, Any]] = (),
+        batch_term: Callable[[Any, Any], Any] | None = None,
         **hooks: Callable[[Params], Any] | bool,
     ) -> None:
         """Train the model for the epochs of this round.
@@ -50,10 +83,16 @@ class LocalTraining:
         Args:
             prefix: added to the names of the metrics, if a client trains a second model.
             tensors: dicts of tensors that the hooks use. Their values follow the model to its GPU and back.
+            batch_term: gets each batch and the module's outputs for it, and returns a term that is added to
+                the loss. It needs RoleML's loop for torch modules. Record-level DP rejects it.
             hooks: `loss_term` and `correct`, which modify each step: see `HookedModel`. A torch model also
                 accepts `keep_graph=True`, for a term that uses outputs of layers.
         """
-        with moving_along(self.model, tensors), self.model.hooked(**hooks) if hooks else nullcontext():
+        with (
+            moving_along(self.model, tensors),
+            self.model.hooked(**hooks) if hooks else nullcontext(),
+            adding_batch_term(self.model, batch_term) if batch_term and self.epochs else nullcontext(),
+        ):
             self.metrics.update(self.run_epochs(prefix))
 
 

@@ -87,12 +87,15 @@ class Round:
     def trained_samples(self, usual_epochs: float | None) -> int | None:
         """Return the samples times the epochs of all merged updates, or None if a client has told no size.
 
-        `usual_epochs` holds for the clients that are not in `epochs`. With None, a client tells its count.
+        `usual_epochs` holds for the clients that are not in `epochs`. With None, a client tells its count,
+        as it also does if its algorithm takes its own steps.
         """
         answers = self.late_answers | self.answers
         total = 0.0
         for client, updates in self.contributions.items():
             epochs = self.epochs.get(client, usual_epochs)
+            if value_at(answers.get(client), "trained_samples") is not None:
+                epochs = None
             samples = value_at(answers.get(client), "trained_samples" if epochs is None else "data_size")
             if not isinstance(samples, int | float):
                 return None

@@ -164,6 +164,9 @@ class EpochTrainer(SummingTrainer):
             self.model(), self.dataset(), self.planner(), num_epochs, options, prefix
         )
 
+    def _require_visible_batches(self) -> None:
+        """Raise CallerError if an algorithm must not see batches or outputs. Here, it may."""
+
     def _data_size(self, caller: RoleInstanceID) -> int:
         return self.__local.data_size(None, caller)
 
@@ -200,6 +203,12 @@ class _Training(LocalTrainer):
 
     def accept(self, request: Request) -> None:
         self._role._accept_steps(request.caller, request.updates)
+
+    def require_visible_batches(self) -> None:
+        self._role._require_visible_batches()
+
+    def current_planner(self) -> TrainingPlanner:
+        return self._role.planner()
 
     def load(self, model: Any, params: Any, caller: RoleInstanceID) -> None:
         # a server that sends these parameters will do so again

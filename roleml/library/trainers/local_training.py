@@ -30,6 +30,7 @@ from roleml.library.data.batching.batches import Batches
 from roleml.library.data.batching.stream_batches import StoredStreamBatches
 from roleml.library.data.generic.counting import Passes, count_samples, shown_pass
 from roleml.library.declarations import declared
+from roleml.library.floors import floors
 from roleml.library.models.bases import PartsWriteable
 from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.models.entries import Entries
@@ -42,6 +43,7 @@ from roleml.library.trainers.current_client import as_client
 from roleml.library.trainers.device_turns import train_with_algorithm, turn_for_epochs
 from roleml.library.trainers.local_steps import ChosenBatches, DataPosition, split_steps
 from roleml.library.trainers.memory import Memory
+from roleml.library.trainers.own_steps import OwnSteps
 from roleml.library.trainers.personal import (
     explaining_personal_form,
     personal_missing_in,
@@ -169,6 +171,11 @@ class LocalTrainer:
         round_number = hyperparams.pop(ROUND_HINT, None)
         training = request if round_number is None else replace(request, options=hyperparams)
 
+        def plan_epochs() -> Iterator[dict[str, Any]]:
+            return plan_of(self.current_planner(), request.num_epochs, hyperparams)
+
+        own_steps = OwnSteps(self, self._role, model, data, hyperparams, plan_epochs)
+
         def run(prefix: str) -> dict[str, Any]:
             with nullcontext() if frozen is None else frozen.watching():
                 metrics = None
@@ -181,18 +188,31 @@ class LocalTrainer:
                 self._require_mergeable(frozen.record, algorithm)
             if ends_early:
                 self.finish(model)
+            own_steps.samples_of_model_loop += (self.passes.samples or 0) * request.num_epochs
             return metrics
 
         def run_in_turn(prefix: str) -> dict[str, Any]:
+            own_steps.before_model_loop()
             with turn_for_epochs(model):
                 return run(prefix)
 
-        local = LocalTraining(self._role.id, model, run_in_turn)
+        local = LocalTraining(
+            self._role.id,
+            model,
+            run_in_turn,
+            epochs=request.num_epochs,
+            read_batches=own_steps.batches,
+            read_lr=own_steps.learning_rate,
+        )
         statistics = _fixed_statistics(model) if self.private else nullcontext()
         had_personal = algorithm.personal is not None
         explaining = explaining_personal_form(model, lambda: algorithm.personal)
         with statistics, as_client(self._role, data, round_number), explaining:
-            returned = train_with_algorithm(algorithm, local, request.state)
+            returned = train_with_algorithm(algorithm, local, request.state, own_steps)
+        if own_steps.epochs:
+            own_steps.check_options(type(algorithm).__qualname__, request.num_epochs)
+            if frozen is not None and sent is not None:
+                self._require_mergeable(frozen.record, algorithm)
         if not had_personal and is_validated_by_clients(algorithm) and algorithm.has_personal_model is True:
             require_personal_form(model, algorithm.personal)
             warn_of_unset_personal_model(algorithm)
@@ -204,7 +224,9 @@ class LocalTrainer:
         trained, state = returned
         if not ends_early:
             self.finish(model)
-        self._refuse_revealing_state(state, algorithm.spec["type"])
+        self._refuse_revealing_state(
+            state, algorithm.spec["type"], has_seen_batches=own_steps.has_shown_batches
+        )
         changed_frozen = {}
         if isinstance(sent, Mapping) and isinstance(trained, Mapping):
             if frozen is not None:
@@ -231,7 +253,9 @@ class LocalTrainer:
             "metrics": local.metrics,
             **_schema_digest(data),
         }
-        if LOCAL_STEPS in hyperparams and self.passes.samples is not None:
+        if own_steps.epochs:
+            answer["trained_samples"] = own_steps.samples + own_steps.samples_of_model_loop
+        elif LOCAL_STEPS in hyperparams and self.passes.samples is not None:
             answer["trained_samples"] = self.passes.samples * request.num_epochs
         if state is None:
             return answer
@@ -249,12 +273,20 @@ class LocalTrainer:
         if mu_of(algorithm) is None:
             raise changed_frozen_error(frozen.unreported, f"the algorithm {algorithm.spec['type']!r}")
 
-    def _refuse_revealing_state(self, state: Any, name: str) -> None:
-        """Raise CallerError if the algorithm `name` would send a `state` despite noise or a secure sum."""
+    def _refuse_revealing_state(self, state: Any, name: str, *, has_seen_batches: bool) -> None:
+        """Raise CallerError if the algorithm `name` would send a `state` that the client must hide.
+
+        Noise and secure sums hide any state. The rule `min_count` cannot tell how few rows a state describes.
+        """
         if state is not None:
             text = f"{self._role.id} sends only updates with noise, and the algorithm {name!r} needs more"
             self._role.require(not self.private, f"{text}; use 'fedavg'")
             self._role.require(not self.updates.summed, f"'secure-sum' cannot hide the state of {name!r}")
+            self._role.require(
+                not has_seen_batches or floors().min_count == 1,
+                f"its rule 'min_count' cannot check the values that the algorithm {name!r} computes from "
+                "batches and sends beside its update; use an algorithm that sends only weights",
+            )
 
     def run_epochs(
         self, model: Any, data: Any, planner: TrainingPlanner, num_epochs: int, options: Any, prefix: str
@@ -273,10 +305,13 @@ class LocalTrainer:
         began_s = time.perf_counter()
         steps, hyperparams = split_steps(hyperparams)
         seeded = seeded_training(self._role, self.epoch, model, data)
-        with on_device(model), seeded, self.batches_of_epoch(model, data, steps, prefix) as batches:
-            is_public = not (self.private or self.updates.summed)
-            with shown_pass(self._role.id.actor_name, "training", batches, is_public=is_public):
-                result = model.train(batches, **hyperparams)
+        with (
+            on_device(model),
+            seeded,
+            self.batches_of_epoch(model, data, steps, prefix) as batches,
+            shown_pass(self._role.id.actor_name, "training", batches, is_public=self.shows_counts),
+        ):
+            result = model.train(batches, **hyperparams)
         pace_training(self.passes.samples or 0, time.perf_counter() - began_s)
         metrics = self.completed(result, prefix, time.perf_counter() - began_s)
         planner.report(result)
@@ -305,6 +340,11 @@ class LocalTrainer:
         metrics = {f"{prefix}{name}": value for name, value in result.items()}
         self.report({} if self.private or self.updates.summed else metrics, seconds)
         return metrics
+
+    @property
+    def shows_counts(self) -> bool:
+        """True if other machines may learn how many batches the client has."""
+        return not (self.private or self.updates.summed)
 
     def use(self, spec: Mapping[str, Any] | None) -> Algorithm:
         """Switch to the algorithm that `spec` names, and return it. An unchanged one keeps its state."""
@@ -376,6 +416,13 @@ class LocalTrainer:
         """Set up the update steps that a request names. Raises CallerError if this client refuses them."""
         self.updates.prepare(request.caller, request.updates)
 
+    def require_visible_batches(self) -> None:
+        """Raise CallerError if an algorithm must not see batches or outputs. By default, it may."""
+
+    def current_planner(self) -> TrainingPlanner:
+        """Return the planner of the epochs."""
+        return FixedTrainingPlanner()
+
     def load(self, model: Any, params: Any, caller: RoleInstanceID) -> None:
         """Give the model the parameters of a request, if there are any."""
         if params is not None:
@@ -384,7 +431,7 @@ class LocalTrainer:
     def run(self, model: Any, data: Any, request: Request, prefix: str) -> dict[str, Any]:
         """Train for the epochs of a request, when the algorithm asks for it."""
         return self.run_epochs(
-            model, data, FixedTrainingPlanner(), request.num_epochs, request.options, prefix
+            model, data, self.current_planner(), request.num_epochs, request.options, prefix
         )
 
     def report(self, metrics: dict[str, Any], seconds: float) -> None:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import copy
 import math
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any
 
+from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.library.declarations import declared
 from roleml.library.floors import spend
+from roleml.library.models.torch.hooks import count_forward_hooks
 from roleml.library.models.turns import on_device
 from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
@@ -38,6 +40,8 @@ class RecordTrainer(EpochTrainer):
     honours = EpochTrainer.honours
     reads_gradients = False
     _can_be_stacked = False
+    #: the number of forward hooks that the model had before the algorithm got it
+    __hooks_of_model = math.inf
 
     def __init__(
         self,
@@ -79,6 +83,17 @@ class RecordTrainer(EpochTrainer):
     def require_public(self) -> None:
         self.require(False, f"{self.id} protects its records, and sends nothing but updates with noise")
 
+    def _require_visible_batches(self) -> None:
+        self.require(
+            False,
+            f"{self.id} uses record-level DP, so an algorithm gets neither batches nor the outputs of "
+            "layers; use one that only reads weights and gradients, such as fedprox",
+        )
+
+    def _accept_steps(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
+        super()._accept_steps(caller, steps)
+        self.__hooks_of_model = count_forward_hooks(getattr(self.model(), "module", None))
+
     def _take_part(self, request: Request) -> dict[str, Any]:
         answer = super()._take_part(request)
         if answer["update"] is None:
@@ -99,6 +114,8 @@ class RecordTrainer(EpochTrainer):
         model = self.model()
         batches = self.dataset()
         check_model(model)
+        if count_forward_hooks(model.module) > self.__hooks_of_model:
+            self._require_visible_batches()
         if not (hasattr(batches, "dataset") and getattr(batches, "batch_size", None)):
             raise TypeError(
                 f"{self.id} draws its own batches; give it the constructor 'data', or a DataLoader"

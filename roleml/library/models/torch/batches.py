@@ -117,9 +117,15 @@ def loss_of(
     batches are joined, and so are the returned labels.
     """
     outputs, y = outputs_of(module, x, y, before)
+    return loss_of_outputs(criterion, outputs, y), y
+
+
+def loss_of_outputs(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> torch.Tensor:
+    """Return the loss of a module's outputs for the labels `y`. Warn if the loss broadcasts them wrongly."""
     labels = labels_for_loss(criterion, outputs, y)
     if type(criterion) in CLASS_LOSSES or not _are_vector_and_column(outputs, labels):
-        return criterion(outputs, labels), y
+        loss: torch.Tensor = criterion(outputs, labels)
+        return loss
     with BroadcastWatch() as watch:
         loss = criterion(outputs, labels)
     if watch.has_seen:
@@ -128,7 +134,7 @@ def loss_of(
             "the loss combines the shapes (n, 1) and (n,) to (n, n), so it may compare each output with "
             "the labels of all samples; write labels.reshape(outputs.shape) in it",
         )
-    return loss, y
+    return loss
 
 
 def _are_vector_and_column(first: Any, second: Any) -> bool:

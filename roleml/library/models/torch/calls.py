@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
+import numpy as np
 import torch
 from torch import nn
 
@@ -82,6 +83,20 @@ def batch_to_device(value: Any, device: torch.device | str) -> Any:
             return type(value)(*items)
         return type(value)(items)
     return value
+
+
+def batch_for_module(batch: Any, module: nn.Module, criterion: Any, device: torch.device | str) -> Any:
+    """Return a batch on a device: a pair `(x, y)` as `as_batch` converts it, and others in their own form."""
+    if isinstance(batch, RawBatch):
+        return batch_to_device(batch.whole, device)
+    if isinstance(batch, tuple | list) and len(batch) == 2 and all(map(_has_numbers, batch)):
+        return as_batch(module, criterion, batch[0], batch[1], device)
+    return batch_to_device(batch, device)
+
+
+def _has_numbers(value: object) -> bool:
+    """Return True for a tensor, and for an array that can become one."""
+    return isinstance(value, torch.Tensor) or (isinstance(value, np.ndarray) and value.dtype.kind in "biufc")
 
 
 def unpack_batch(

@@ -52,6 +52,15 @@ def tensor_hooks(tensor: torch.Tensor) -> tuple[Sized, ...]:
     return hooks_at(tensor.register_hook), hooks_at(tensor.register_post_accumulate_grad_hook)
 
 
+def count_forward_hooks(module: object) -> int:
+    """Return the number of hooks that get the inputs or outputs of a module's layers. A non-module has 0."""
+    layers = module.modules() if isinstance(module, nn.Module) else ()
+    return sum(
+        len(hooks_at(layer.register_forward_pre_hook)) + len(hooks_at(layer.register_forward_hook))
+        for layer in layers
+    )
+
+
 def layer_has_hooks(layer: nn.Module) -> bool:
     """Tell whether a layer has any forward or backward hooks.
 

@@ -39,27 +39,41 @@ def backward(loss: torch.Tensor, optimizer: Optimizer) -> None:
     torch.autograd.backward(loss, retain_graph=optimizer in _expecting)
 
 
+def _checked_term(term: object, hook: str) -> torch.Tensor | None:
+    """Return the result of an algorithm's `hook`, a scalar tensor with a gradient, or None if it is 0."""
+    if isinstance(term, int | float) and term == 0:
+        return None
+    if not isinstance(term, torch.Tensor):
+        raise option_error(
+            hook, f"must return a tensor, or 0 for no term, not {type(term).__name__}", TypeError
+        )
+    if term.numel() != 1:
+        raise option_error(hook, f"returned the shape {tuple(term.shape)}; use .sum() or .mean()")
+    if not term.requires_grad:
+        raise option_error(
+            hook,
+            "returned a constant; compute it from its argument or from outputs of layers, not "
+            "from copies such as local.weights(). For no term, return 0",
+        )
+    return term
+
+
+def with_batch_term(loss: torch.Tensor, term: object) -> torch.Tensor:
+    """Return a batch's loss plus the result of an algorithm's `batch_term`."""
+    checked = _checked_term(term, "batch_term")
+    return loss if checked is None else loss + checked.reshape(())
+
+
 def add_gradients(term: object) -> None:
     """Backpropagate an algorithm's extra loss term, which adds to the parameters' gradients.
 
     `term` must be a scalar tensor with a gradient, or 0 if this batch has no term.
     """
-    if isinstance(term, int | float) and term == 0:
+    checked = _checked_term(term, "loss_term")
+    if checked is None:
         return
-    if not isinstance(term, torch.Tensor):
-        raise option_error(
-            "loss_term", f"must return a tensor, or 0 for no term, not {type(term).__name__}", TypeError
-        )
-    if term.numel() != 1:
-        raise option_error("loss_term", f"returned the shape {tuple(term.shape)}; use .sum() or .mean()")
-    if not term.requires_grad:
-        raise option_error(
-            "loss_term",
-            "returned a constant; compute it from its argument or from outputs of layers, not "
-            "from copies such as local.weights(). For no term, return 0",
-        )
     try:
-        torch.autograd.backward(term)
+        torch.autograd.backward(checked)
     except RuntimeError as error:
         if "a second time" not in str(error):
             raise

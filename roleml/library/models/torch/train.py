@@ -9,8 +9,11 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.batch_terms import take_batch_term
 from roleml.library.models.data_errors import explain_errors
-from roleml.library.models.torch.batches import MeanLoss, as_batch, loss_of
+from roleml.library.models.torch.batches import MeanLoss, as_batch, loss_of_outputs
+from roleml.library.models.torch.loss_terms import with_batch_term
+from roleml.library.models.torch.normalisation import outputs_of
 from roleml.library.models.torch.step_options import StepOptions
 from roleml.library.models.torch.training_steps import TrainingSteps
 
@@ -32,6 +35,7 @@ def default_xy_train(
     module.train()
     mean = MeanLoss(criterion)
     previous_batch = None
+    batch_term = take_batch_term(optimizer)
     with explain_errors(data), TrainingSteps(module, optimizer, criterion, device, options) as steps:
         for x, y in data:
             check_cancelled()
@@ -39,9 +43,16 @@ def default_xy_train(
                 continue
             batch = as_batch(module, criterion, x, y, device)
             with steps.forward_pass():
-                loss, labels = loss_of(module, criterion, *batch, previous_batch)
-            steps.descend(loss)
+                outputs, labels = outputs_of(module, *batch, previous_batch)
+                loss = objective = loss_of_outputs(criterion, outputs, labels)
+                if batch_term is not None:
+                    inputs = batch[0]
+                    if previous_batch is not None and len(labels) > len(inputs):  # both were joined
+                        inputs = torch.cat((previous_batch[0], inputs))
+                    objective = with_batch_term(loss, batch_term((inputs, labels), outputs))
+            del outputs  # the backward pass may free them
+            steps.descend(objective)
             mean.add(loss, labels)
             previous_batch = batch
-            del loss  # with its graph, before the next one is built
+            del loss, objective  # with their graph, before the next one is built
     return mean.metrics()

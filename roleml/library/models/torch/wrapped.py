@@ -21,12 +21,14 @@ from torch.optim import Optimizer
 from roleml.core.actor import rng_state
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_metrics
+from roleml.library.models.batch_terms import take_batch_term
 from roleml.library.models.fields import IGNORED, Inputs, NamedPair, RawBatch
 from roleml.library.models.observed import MetricSums, Observe, ObservedBatch
 from roleml.library.models.optimizers import takes_named_parameters
 from roleml.library.models.recognition import is_keras_model
 from roleml.library.models.torch.batches import CLASS_LOSSES, MeanLoss, as_batch
 from roleml.library.models.torch.calls import (
+    batch_for_module,
     batch_to_device,
     call_loss,
     call_module,
@@ -40,6 +42,7 @@ from roleml.library.models.torch.copy_on_write import unmap_shared_pages
 from roleml.library.models.torch.devices import input_to_device, move
 from roleml.library.models.torch.frozen import training_unfrozen
 from roleml.library.models.torch.frozen_modes import FrozenInEval, frozen_layers_in_eval
+from roleml.library.models.torch.loss_terms import with_batch_term
 from roleml.library.models.torch.losses import (
     LOSSES,
     CrossEntropyOfProbabilities,
@@ -244,6 +247,11 @@ class ModuleModel(SimpleTorchXYModel):
         """Return which of `precision`, `accumulate` and `max_grad_norm` change the training."""
         return self.__step_options.used
 
+    @property
+    def loop_options(self) -> list[str]:
+        """The options that only `train` applies, so that an algorithm's own steps would ignore them."""
+        return self.__step_options.used if self._fit is None else ["fit"]
+
     def count_step_batches(self) -> int:
         """Return the number of batches for one step of the optimiser."""
         return self.__step_options.batches_per_step
@@ -417,12 +425,18 @@ class ModuleModel(SimpleTorchXYModel):
         """Make one optimiser step per batch, also for dicts or several targets. Return the mean `loss`."""
         self.module.train()
         mean = MeanLoss(self.criterion)
+        batch_term = take_batch_term(self.optimizer)
         with TrainingSteps(
             self.module, self.optimizer, self.criterion, self.device, self.__step_options
         ) as steps:
             for batch in data:
                 with steps.forward_pass():
-                    loss = self.__loss(self.__forward(batch), mean)
+                    forward = self.__forward(batch)
+                    loss = self.__loss(forward, mean)
+                    if batch_term is not None:
+                        on_device = batch_for_module(batch, self.module, self.criterion, self.device)
+                        loss = with_batch_term(loss, batch_term(on_device, forward.outputs))
+                del forward  # the backward pass may free the outputs
                 steps.descend(loss)
                 del loss  # with its graph, before the next one is built
         return mean.metrics()
