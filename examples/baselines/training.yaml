@@ -1,0 +1,11 @@
+# The run that all methods of compare.py have in common. `roleml simulate` and `roleml sweep` take it too.
+federated:
+  model: networks.MLP
+  data: mnist
+  clients: 10
+  alpha: 0.3
+  per_round: 5
+  rounds: 35
+  batch_size: 32
+  test: 0.2
+  validation: 0.1
