@@ -7,5 +7,3 @@ federated:
   per_round: 5
   rounds: 35
   batch_size: 32
-  test: 0.2
-  validation: 0.1

@@ -112,6 +112,22 @@ def assert_same_weights(*runs: Any) -> None:
     torch.testing.assert_close(first, second, rtol=1e-5, atol=1e-6)
 
 
+def test_pfedme_takes_its_own_steps_on_sites_as_in_a_simulation(world: World, mine: Any) -> None:
+    shutil.copy(ROOT / "examples/baselines/pfedme.py", "site_pfedme.py")
+    model = torch.nn.Sequential(torch.nn.Linear(1, 4), torch.nn.Tanh(), torch.nn.Linear(4, 2))
+    paths = {site: world.folder / "visits" / f"{site}.csv" for site in SITES}
+    algorithm = {"type": "site_pfedme.PFedMe", "options": {"lam": 5.0, "steps": 2}}
+    options = {**OPTIONS, "target": "ill", "algorithm": algorithm, "normalize": False, "test": 0}
+    real = federated.train(model, "visits", shuffle=False, **options, **at_hub(world))
+    simulated = federated.train(model, paths, shuffle=False, **options)
+    assert_same_weights(real, simulated)
+    for site, path in paths.items():
+        folder = re.findall("personal model is in (.+)", world.log(site))[-1]
+        personal = federated.load(folder, model).predict_proba(path)
+        np.testing.assert_allclose(personal, simulated.for_client(site).predict_proba(path), atol=1e-5)
+        assert not np.allclose(personal, simulated.predict_proba(path), atol=1e-3)
+
+
 def test_sites_validate_only_in_the_rounds_of_validate_every(world: World, mine: Any) -> None:
     options: dict[str, Any] = {
         "target": "ill",
