@@ -38,8 +38,9 @@ class TrainKeywords(TypedDict, total=False):
     model_args: Mapping[str, Any] | None
     """arguments of the model's class; for a pretrained model: rank, layers, max_tokens, dtype; for trees:
     max_depth and others."""
-    start_from: FilePath | None
-    """warm start: continue training the model in an earlier run's folder."""
+    start_from: FilePath | Mapping[str, str] | None
+    """warm start: continue training the model in an earlier run's folder; at a hub, {delivered: NAME} is
+    the model in use."""
     rounds: Integer | None
     """the number of rounds; by default, trees get 100, and linear models up to 500 (default: 10)."""
     per_round: Integer | Number | None

@@ -52,6 +52,7 @@ class CaveatKind(str, Enum):
     LAYERS_OF_TWO_ROUNDS = "layers-of-two-rounds"
     PERSONAL_MODELS_OF_OTHER_ROUND = "personal-models-of-other-round"
     BEST_LAYERS_MISSING = "best-layers-missing"
+    COMPARED_ON_TRAINED_ROWS = "compared-on-trained-rows"
 
 
 class SiteAbsence(str, Enum):
@@ -166,6 +167,10 @@ _TEXTS = {
     CaveatKind.MAY_TEST_ON_TRAINED_ROWS: (
         "these data or their parts differ from those of 'start_from', so its model may have been trained on "
         "the test part; for an honest score, use a 'test' that no run has trained on"
+    ),
+    CaveatKind.COMPARED_ON_TRAINED_ROWS: (
+        "the model in use may have been trained on rows of this test set, which favours it in the "
+        "comparison; for a fair one, split each run by time, with 'time_column' or 'window'"
     ),
     CaveatKind.FIRST_ITEMS_TESTED: (
         "the scores rest on the first items of a stream, which may differ from its later ones; pass separate "

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 #: The time for the sites to accept or refuse a run, before `submit` returns without their answer.
 ANSWER_S = 20.0
+#: The exit code after a run that has finished, and whose model the hub has held back.
+HELD_BACK = 4
 
 
 def register(commands: Any) -> None:
@@ -181,6 +183,8 @@ def _watch_until_result(client: HubClient, number: int) -> int:
         view = watch(client, number, say)  # it returns when the hub is back
     if view.hosts:
         say(f"its results: roleml fetch {number}")
+    if view.held_back:
+        return HELD_BACK
     return int(view.state != "finished")
 
 

@@ -207,6 +207,11 @@ class Deliveries:
                 return each.offer
         return None
 
+    def find(self, owner: str, number: int) -> Delivery | None:
+        """Return the offered model of a user's run, or None if the hub does not offer it."""
+        own = (each for each in self._offered if each.offer.owner == owner)
+        return next((each for each in own if each.offer.number == number), None)
+
     def _is_outdated(self, delivery: Delivery) -> bool:
         """Return True if a newer model replaces this one, or if its submitter has too many newer ones."""
         own = [each for each in self._offered if each.offer.owner == delivery.offer.owner]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from dataclasses import dataclass, field
 
+from roleml.hub.common.gate import ComparedModel
 from roleml.hub.common.messages import (
     Activity,
     FleetCounts,
@@ -76,6 +77,8 @@ class Ticket:
     offer_time: float | None = None
     #: the `Offer.checksum` of its model, once the hub has offered it
     model_checksum: str = ""
+    #: see `Study.in_use`
+    in_use: ComparedModel | None = None
 
     def __post_init__(self) -> None:
         if self.fleet.open and not self.secret:

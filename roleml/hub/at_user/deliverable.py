@@ -1,11 +1,17 @@
-"""The check that a run with `deliver_as` ends with one model, with which a site can predict."""
+"""The checks that a run with `deliver_as` ends with a model for the sites, and can meet `deliver_if`."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from typing import Any
 
-from roleml.hub.common.submission import SITES_STORE_MODELS, Study
+from roleml.hub.common.gate import Gate
+from roleml.hub.common.submission import CLIENTS, SITES_STORE_MODELS, Study
+from roleml.hub.site_rules.proposal import PEER
+from roleml.library.rounds.metrics import mode_of
+from roleml.runs.config_reader import class_of, element_of, options_of, role_at, roles_in
 from roleml.shared.collections.nested import value_at
+from roleml.shared.intervals import SHARES
 from roleml.shared.usage import CommandError
 
 
@@ -15,6 +21,8 @@ def require_deliverable(study: Study, weight_files: Collection[str]) -> None:
     This may import the user's architecture.
     """
     if study.fleet.deliver_as is None:
+        if study.fleet.deliver_if is not None:
+            raise CommandError("'deliver_if' needs a model to deliver; add 'deliver_as: NAME' to 'fleet'")
         return
     predictor = study.predictor
     if value_at(study.short, "statistics") or value_at(study.short, "federated", "test_only"):
@@ -28,8 +36,84 @@ def require_deliverable(study: Study, weight_files: Collection[str]) -> None:
     elif any("/" in name for name in weight_files):
         reason = "this run's adapters need a pretrained model that is only on this machine"
     else:
+        _check_conditions(study)
         return
     raise CommandError(f"'deliver_as' needs one final model, but {reason}; remove it from 'fleet'")
+
+
+def with_limited_scores(options: Mapping[str, Any], gate: Gate) -> dict[str, Any]:
+    """Return a training's options, whose `scores` include those for which `deliver_if` has a limit."""
+    from roleml.library.scoring.tally import OF_NUMBERS, SCORES  # needs NumPy
+
+    given = options.get("scores")
+    defaults = OF_NUMBERS if given is None else given
+    missing = {name: None for name, _ in gate.limits if name in SCORES and name not in defaults}
+    return {**options, "scores": [*(given or ()), *missing]} if missing else dict(options)
+
+
+def _check_conditions(study: Study) -> None:
+    """Raise CommandError if `deliver_if` has a condition that the run can never meet."""
+    if study.fleet.deliver_if is None:
+        return
+    gate = Gate.of(study.fleet)
+    if not (gate.is_manual or gate.needs_test):
+        raise CommandError(
+            "'deliver_if' is empty; write not-worse, manual, or a limit such as {accuracy: 0.9}"
+        )
+    is_trees = value_at(study.predictor, "model", "class") == "trees"
+    has_test = any(options_of(role).get("test_at_clients") for role in roles_in(study.config))
+    if is_trees:
+        has_test = value_at(study.short, "federated", "test") != 0
+    if gate.needs_test and not has_test:
+        raise CommandError(
+            "'deliver_if' needs a final test at the sites, which a run with differential privacy, a script "
+            "or 'test: 0' does not have; write 'deliver_if: manual'"
+        )
+    for name, limit in gate.limits:
+        _check_limit(study, name, limit)
+    obstacle = _obstacle_to_comparison(study, is_trees=is_trees) if gate.not_worse else ""
+    if obstacle:
+        raise CommandError(
+            f"'deliver_if: not-worse' cannot compare {obstacle}; write a limit, or 'deliver_if: manual'"
+        )
+
+
+def _check_limit(study: Study, name: str, limit: float) -> None:
+    """Raise CommandError if a run will not have a score, or if the score cannot reach its limit."""
+    if value_at(study.predictor, "model", "class") == "mlp":  # other models may report metrics of their own
+        scores = ["loss"]
+        if value_at(study.predictor, "schema", "task") != "regression":
+            scores.append("accuracy")
+        scores += [each for role in roles_in(study.config) for each in options_of(role).get("scores") or ()]
+        if name not in scores:
+            known = ", ".join(each for each in dict.fromkeys(scores) if mode_of(each))
+            raise CommandError(f"'deliver_if' has a limit for {name!r}, but this run's test has only {known}")
+    if mode_of(name) is None:
+        raise CommandError(
+            f"'deliver_if' has a limit for {name!r}, and RoleML cannot tell whether high values are better; "
+            "use a score whose name ends with a word such as loss, error, accuracy or score"
+        )
+    if name in SHARES and not 0 <= limit <= 1:
+        raise CommandError(f"'deliver_if' has the limit {limit:g} for {name!r}; write a value from 0 to 1")
+
+
+def _obstacle_to_comparison(study: Study, *, is_trees: bool) -> str:
+    """Return the words for the kind of run whose sites cannot test a second model, or an empty text."""
+    from roleml.library.frameworks.table import ModelChoice  # needs NumPy
+
+    trainer = role_at(study.config, CLIENTS, "trainer")
+    if is_trees:
+        return "boosted trees"
+    if study.actors or element_of(trainer, "dataset_test", "constructor") != "data":
+        return "the models of handwritten roles"
+    if PEER in map(class_of, roles_in(study.config)):
+        return "the models of gossip"
+    model = ModelChoice.of_handwritten(element_of(trainer, "model"))
+    task = value_at(study.predictor, "schema", "task")
+    has_predictions = model.predicts_labels and model.framework.has_scores
+    if not has_predictions or task not in ("classification", "multilabel", "regression"):
+        return "models without a prediction for each label"
+    return ""
 
 
 def _trains_alone(study: Study) -> bool:

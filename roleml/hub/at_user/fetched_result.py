@@ -10,6 +10,7 @@ from roleml.hub.site_rules.rules import ANY
 from roleml.runs.notes import Line
 from roleml.runs.options import OPTIONS
 from roleml.runs.pages.charts import number
+from roleml.runs.paired_scores import PairedScores
 from roleml.runs.reading.reader import Run
 from roleml.runs.reading.result import Site
 from roleml.runs.report.result import result_of
@@ -27,6 +28,9 @@ def summary_lines(run: Run) -> Iterator[Line]:
 
     result = run.result
     yield from score_lines(result, baseline_of_totals(result.scores.headline, result.classes))
+    paired = PairedScores.of(run.returned)
+    if paired is not None:
+        yield "compared", str(paired)
     if run.digest.has_converged:
         yield "rounds", f"the weights have converged after {run.digest.progress.done} rounds"
     model = value_at(run.description and run.description.details, OPTIONS, "model")

@@ -19,11 +19,12 @@ from roleml.experiments.saved_model import describe_model
 from roleml.experiments.short_form.choices.options import FEDERATED, STUDY, check_options, form_of, is_short
 from roleml.experiments.short_form.earlier.recorded_options import short_options
 from roleml.hub.at_user.attachments import Attachments, module_files
-from roleml.hub.at_user.deliverable import require_deliverable
+from roleml.hub.at_user.deliverable import require_deliverable, with_limited_scores
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
 from roleml.hub.at_user.start_from import earlier_checksums, without_parent_folders
 from roleml.hub.common.checksums import joint_checksum
+from roleml.hub.common.gate import Gate
 from roleml.hub.common.open_runs import objection_to_options, objection_to_personal_models, objection_to_run
 from roleml.hub.common.submission import SCRIPT_FILE, SITES_STORE_MODELS, Study, Submission
 from roleml.library.conductor.fleet import FLEET, FleetOptions
@@ -120,7 +121,8 @@ class Draft:
     @property
     def fleet_of_first_run(self) -> dict[str, Any]:
         """The section `fleet` for a study or survey before this run, which has no model to deliver."""
-        return {key: value for key, value in self.config["fleet"].items() if key != "deliver_as"}
+        of_delivery = ("deliver_as", "deliver_if")
+        return {key: value for key, value in self.config["fleet"].items() if key not in of_delivery}
 
     @property
     def options(self) -> dict[str, Any]:
@@ -173,7 +175,10 @@ class Draft:
         if self.fleet.open and FEDERATED in self.config:
             has_own_roles = "roles" in self.config or bool(self.role_settings)  # `pack` looks at those
             _refuse(objection_to_options(self.options, server_validates=has_own_roles))
-        document = {**self.config, form_of(self.config).name: self.options}
+        options = self.options
+        if FEDERATED in self.config:
+            options = with_limited_scores(options, Gate.of(self.fleet))
+        document = {**self.config, form_of(self.config).name: options}
         written = Experiment(file, document, self.marks)
         experiment, script = compile_for_sites(written, self.role_settings, self.sample, self.surveyed)
         return self.pack(experiment, is_generated=True, script=script)

@@ -16,10 +16,13 @@ from typing import Any
 
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.short_form.choices.options import FEDERATED, form_of
+from roleml.experiments.short_form.choices.starting_model import delivered_name
 from roleml.experiments.short_form.choices.tree_options import uses_columns
 from roleml.experiments.short_form.compiling.testing import unused_options_note
 from roleml.experiments.short_form.earlier.stored_model import omitted_reader_warnings
 from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.comparison import may_know_test_set, with_comparison
+from roleml.hub.at_user.delivered_model import DeliveredModel
 from roleml.hub.at_user.downloads import RunCopy
 from roleml.hub.at_user.dry_run import dry_run
 from roleml.hub.at_user.needed_features import sets_downloads
@@ -37,6 +40,7 @@ from roleml.hub.at_user.schema_study import (
 from roleml.hub.at_user.short_form import SAMPLE_ADVICE, simulation_only_note
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.watching import watch
+from roleml.hub.common.gate import Gate
 from roleml.hub.common.messages import DeviceView, Overview, RunView
 from roleml.hub.common.shortage import shortage_advice, smaller_run_advice
 from roleml.hub.common.status_text import abbreviate_names, describe_classes
@@ -86,6 +90,8 @@ class Preparation:
         """Do all that needs no hub, and show the notes. Raise CommandError or ConfigError for a mistake."""
         draft = self._draft
         options = draft.options
+        if delivered_name(options.get("start_from")):  # `complete` checks the run once it has that model
+            return
         if self._study is None:
             self._submission = _submission_unless_no_sample(draft)
         if self._study is None and self._submission is None and options.get("reader"):
@@ -118,6 +124,64 @@ class Preparation:
 
     def complete(self, client: HubClient) -> Submission | None:
         """Return the submission, after a study or survey if it needs one. Return None if that run fails."""
+        name = delivered_name(self._draft.options.get("start_from"))
+        start = DeliveredModel.fetch(client, name, self._draft.fleet) if name else None
+        with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
+            if name:
+                self._start_from(name, start, Path(folder))
+            submission = self._complete_training(client)
+        if submission is None:
+            return None
+        if start is not None and submission.study.predictor is not None:
+            submission = self._with_caveat_on_test_set(submission, start)
+        if Gate.of(self._draft.fleet).not_worse:
+            submission = self._with_model_in_use(client, submission, start)
+        return submission
+
+    def _start_from(self, name: str, model: DeliveredModel | None, folder: Path) -> None:
+        """Replace `start_from: {delivered: NAME}` by a copy of that model in a folder, and check the run."""
+        if model is not None:
+            self._say(f"the run starts from the model {name} of run {model.offer.number}")
+        elif self._draft.options.get("test_only"):
+            raise CommandError(f"there is nothing to test, since no model {name} is in use at these sites")
+        else:
+            self._say(f"note: no model {name} is in use at these sites yet, so the run starts from scratch")
+        self._draft = self._draft.with_options(start_from=model and str(model.write_into(folder)))
+        self.check()
+
+    def _with_caveat_on_test_set(self, submission: Submission, start: DeliveredModel) -> Submission:
+        """Let a run state that the delivered model from which it starts may know its test set."""
+        study = submission.study
+        if self._draft.options.get("test") == 0 or not may_know_test_set(start.submission.study, study):
+            return submission
+        return Submission.of(replace(study, earlier_checksums={}), self._draft.key_file, submission.weights)
+
+    def _with_model_in_use(
+        self, client: HubClient, submission: Submission, start: DeliveredModel | None
+    ) -> Submission:
+        """Add the comparison of `deliver_if: not-worse`. `start` may be the model in use already."""
+        fleet = self._draft.fleet
+        name = str(fleet.deliver_as)
+        in_use = start
+        if start is None or start.offer.name != name:
+            in_use = DeliveredModel.fetch(client, name, fleet)
+        if in_use is None:
+            self._say(f"no model {name} is in use yet, so the new one is only compared with the baseline")
+            return submission
+        submission = with_comparison(submission, in_use, self._draft.key_file)
+        compared = submission.study.in_use
+        assert compared is not None
+        if compared.obstacle:
+            self._say(
+                "warning: the new model will be held back, since it cannot be compared with the model in "
+                f"use, from run {compared.number}: {compared.obstacle}"
+            )
+        else:
+            self._say(f"the sites will compare the new model with the one in use, from run {compared.number}")
+        return submission
+
+    def _complete_training(self, client: HubClient) -> Submission | None:
+        """Do the work of `complete`, except for all that concerns a delivered model."""
         if self._draft.fleet.open:
             with suppress(MsgConnectionError):  # the server checks it, too
                 self._check_delta(client)

@@ -77,6 +77,8 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
     assert view is not None
     if view.delivery.startswith(UNDELIVERABLE):
         say(view.delivery)
+    elif view.held_back:
+        say(f"warning: {view.delivery}")
     elif view.delivery:  # right after the end, its count would always be zero
         news = "the model is ready, and the sites now fetch it" if has_seen_it_open else view.delivery
         say(news, "'roleml runs --broker' shows how many sites have it")

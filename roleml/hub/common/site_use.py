@@ -50,6 +50,8 @@ class Use:
     smallest_sum: int = 1
     #: the name under which the site stores the run's final model; empty if it gets none
     delivers: str = ""
+    #: words for the model in use, if the site also tests that one
+    compares_with: str = ""
     #: the ranges of the option `valid`, such as "temp [-40, 125]"
     valid_ranges: list[str] = field(default_factory=list)
 
@@ -79,6 +81,7 @@ class Use:
             and promised <= {*other.protection}
             and other.signed <= self.signed
             and other.delivers in ("", self.delivers)
+            and bool(other.compares_with) <= bool(self.compares_with)
             and other.is_open <= self.is_open
             and other.smallest_sum >= self.smallest_sum
         )
@@ -119,6 +122,7 @@ class Use:
             ("purpose", purpose),
             ("model", self.model),
             ("delivers", delivers),
+            ("also tests", self.compares_with),
             ("rounds", rounds),
             ("other sites", other_sites),
             ("each round", self.rows_per_round and f"{self.rows_per_round} {HUBS_WORD}"),

@@ -29,7 +29,7 @@ def provide_weights(weights: Mapping[str, bytes], folder: Path) -> None:
         return
     os.environ[WEIGHTS_FOLDER] = str(folder.absolute())
     for name, content in weights.items():
-        file = _path_of(name)
+        file = path_of_sent(name)
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(content)
 
@@ -41,7 +41,7 @@ def sent_pretrained_folder() -> Path | None:
     return folders[0] if len(folders) == 1 else None
 
 
-def _path_of(name: str) -> Path:
+def path_of_sent(name: str) -> Path:
     """Return the path of sent weights on this machine. Raise ValueError if `name` cannot be one of them."""
     if not os.environ.get(WEIGHTS_FOLDER) or not WEIGHTS_NAME.fullmatch(name):
         raise ValueError("the model needs weights that have not come with a submitted run; use 'start_from'")
@@ -67,10 +67,10 @@ class WithSentWeights:
         from roleml.library.models.files import load_params  # needs NumPy
 
         if self._pretrained is not None:
-            arguments["name"] = str(_path_of(self._pretrained))
+            arguments["name"] = str(path_of_sent(self._pretrained))
         model = as_definition(self._model)(**arguments)
         if self._weights is not None:
-            load_params(model, _path_of(self._weights))
+            load_params(model, path_of_sent(self._weights))
         return model
 
 
@@ -80,7 +80,7 @@ class WithSentWeights:
 
 def sent_arrays(name: str) -> list[Any]:
     """Return the tensors and NumPy arrays in a sent file, each with its own writable memory."""
-    arrays = Codec().decode(Body.from_frame(_path_of(name).read_bytes()))
+    arrays = Codec().decode(Body.from_frame(path_of_sent(name).read_bytes()))
     return [copy.deepcopy(array) for array in arrays]
 
 

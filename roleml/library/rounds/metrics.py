@@ -20,6 +20,8 @@ OWN = "own_"
 MEAN_MODEL = "mean_model_"
 #: the root of the mean squared difference between their weights and those of the mean
 DISTANCE = "distance"
+#: the key in a run's result with its comparison with the model in use: see `paired_scores`
+COMPARISON = "comparison"
 #: the suffixes of names for the distribution over the clients
 DETAILS = (".q1", ".median", ".q3", ".worst", ".best")
 #: the prefixes of the names of metrics, if the data have a part for validation

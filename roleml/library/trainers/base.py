@@ -55,6 +55,9 @@ class BaseModelMaintainer(Role):
         IterableDataset, default_constructor=DatasetViewFactory, optional=True
     )
     dataset_validation: Element[Any] = Element(IterableDataset, optional=True)
+    #: with `deliver_if: not-worse`, the `ModelInUse`, and the data with its preprocessing if that differs
+    model_in_use: Element[Any] = Element(object, optional=True)
+    dataset_in_use: Element[Any] = Element(IterableDataset, optional=True)
 
     test_completed = Event()
 
@@ -133,7 +136,8 @@ class BaseModelMaintainer(Role):
         If there is a `dataset_validation`, it is used unless `part` is `test`, and the answer names the
         `part`. With `scores`, the answer has the counts of a `Tally` as `tally`. The answer for the part
         `test` has `has_groups` if its samples are not independent, since they were read with `group`.
-        Without a `dataset_test`, that answer has `lacks_test_set`.
+        Without a `dataset_test`, that answer has `lacks_test_set`. With a `model_in_use`, it has the terms of
+        the comparison as `paired`. If that comparison fails, so does the test.
         """
         self.require_public()
         with self.lock:
@@ -141,6 +145,12 @@ class BaseModelMaintainer(Role):
             answer, metrics = self.__tester.evaluate(
                 loaded_model, self.dataset_test, validation_data(self), part, scores
             )
+            if part == "test" and answer["data_size"] and self.model_in_use.implemented:
+                own_data = self.dataset_in_use() if self.dataset_in_use.implemented else None
+                with self.__tester.loaded(self.__with_layers(update, layers), self._personal_state()):
+                    answer["paired"] = self.model_in_use().compare(
+                        self.model(), self.dataset_test(), own_data
+                    )
         if metrics is not None:
             self._report_test(metrics)
         return answer

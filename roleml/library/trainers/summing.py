@@ -58,6 +58,7 @@ class SummingTrainer(BaseModelMaintainer, Summand):
                 tally.add(answer.get("tally", {}))
                 terms = metric_terms(samples, metrics) | tally.to_terms()
                 terms |= outlier_terms(answer.get("outliers", {}))
+                terms |= answer.get("paired", {})
                 request = ["evaluate", dict(args), dict(payloads)]
                 receipt = self.hold(caller, terms, request=request, threshold=self.updates.threshold)
             return {"part": answer.get("part"), "receipt": receipt}

@@ -19,6 +19,7 @@ from roleml.core.builders.value_types import (
 from roleml.experiments.device_profiles import ClockKey, SeededNoiseKey
 from roleml.experiments.keys import SECTION, WorkersKey
 from roleml.experiments.short_form.choices.devices import ClientDevices, devices_section
+from roleml.experiments.short_form.choices.starting_model import StartingModel
 from roleml.library.data.common.options import DataOptions
 from roleml.library.rounds.schedules import NumberOrSchedule
 from roleml.library.statistics.options import StatisticsOptions
@@ -71,10 +72,12 @@ class Training(DataOptions):
     start_from: Annotated[
         str | None,
         Option(
-            "warm start: continue training the model in an earlier run's folder",
+            "warm start: continue training the model in an earlier run's folder; at a hub, {delivered: NAME} "
+            "is the model in use",
             group=HelpGroup.MODEL,
             in_tests="used",
-            python_type="FilePath",
+            config_type=StartingModel(),
+            python_type="FilePath | Mapping[str, str]",
         ),
     ] = None
 

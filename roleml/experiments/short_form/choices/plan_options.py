@@ -24,6 +24,11 @@ class PlanOptions:
         self.is_study = is_study
         self.uses_columns = is_study or names_trees(self.options.model)
         """True for statistics and boosted trees."""
+        if isinstance(self.given.get("start_from"), Mapping):  # a submission replaces it by a folder
+            raise option_error(
+                "start_from",
+                "names a delivered model, which only a hub knows; use 'roleml submit', or name a folder",
+            )
         if self.options.data is None and self.options.script is None:
             raise option_error("data", "is missing; name a folder or a file, or try 'digits'")
         if self.options.data is None:

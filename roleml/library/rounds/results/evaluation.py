@@ -22,6 +22,7 @@ from roleml.library.rounds.backend import backend_of
 from roleml.library.rounds.clients.answers import Answer
 from roleml.library.rounds.metrics import (
     CLIENTS,
+    COMPARISON,
     as_number,
     checked_test,
     failed_loss,
@@ -34,6 +35,7 @@ from roleml.library.rounds.results.stopping import Goal, Progress, Tests
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.sums.secure_sums import SecureSums, checked_receipt
 from roleml.library.scoring.by_client import ScoresByClient
+from roleml.library.scoring.paired import checked_terms, paired_scores
 from roleml.library.scoring.partial_sums import guarded_scores
 from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import PIXELS, Tally, check_scores
@@ -112,10 +114,12 @@ class Measuring:
         tests: dict[str | None, dict[str, Any]] = {}
         tallies: dict[str | None, Tally] = {}
         clients_with_groups = []
+        paired = []
         with_outliers: set[str] = set()
 
         def take(answer: Answer, part: str | None) -> None:
             size, metrics = checked_test(answer.value)
+            paired_terms = checked_terms(answer.value.get("paired", {}))
             if self.scores and size:
                 tally = answer.value.get("tally")
             else:
@@ -125,6 +129,7 @@ class Measuring:
                 if plain_name(goal.metric or "") != "r2":  # only a comparison by r2 needs this large table
                     tally = {name: table for name, table in tally.items() if name != PIXELS}
             tests.setdefault(part, {})[str(answer.client)] = size, of_part(part, metrics), tally
+            paired.append(paired_terms)
             if answer.value.get("has_groups"):
                 clients_with_groups.append(answer.client)
             with_outliers.update(name for name, flag in named(answer.value.get("outliers")).items() if flag)
@@ -143,7 +148,7 @@ class Measuring:
             found |= of_part(
                 part, {CLIENTS + name: value for name, value in tally.explained_scores().items()}
             )
-        return found
+        return found | _comparison_in(paired)
 
     def of_sum(
         self,
@@ -196,7 +201,8 @@ class Measuring:
         values = guarded_scores(values, part, clients, is_complete=is_complete)
         for name, (mean, count) in means_of(total).items():
             values = {name: mean, f"{name}.count": count, **values}
-        return of_part(part, {CLIENTS + name: value for name, value in values.items()})
+        scores = of_part(part, {CLIENTS + name: value for name, value in values.items()})
+        return scores | _comparison_in([total])
 
     def _dispatch_tests(
         self, answers: Iterable[Answer], take: Callable[[Answer, str | None], None], logger: logging.Logger
@@ -234,6 +240,12 @@ class Measuring:
                 f"{first} and {second} have different classes, columns or scales, so they do not train the "
                 "same model; give the data of all clients the same 'classes' or 'schema'",
             )
+
+
+def _comparison_in(sums: Iterable[Arrays]) -> dict[str, Any]:
+    """Return the entry of a result for the comparison with the model in use, or `{}` without such terms."""
+    scores = paired_scores(sums)
+    return {} if scores is None else {COMPARISON: scores}
 
 
 class Evaluation(Measuring):
