@@ -18,13 +18,17 @@ if TYPE_CHECKING:
 
 __all__ = ["Parser", "add_flags", "given_data", "given_flags"]
 
+#: the flags that differ from their option's name, which has been an abbreviation in a release
+_OTHER_FLAGS = {"valid": "--valid-ranges"}
+
 
 def add_flags(parser: Any, fields: Mapping[str, Field], **types: Callable[[str], Any]) -> None:
     """Add a flag for each option. A list is `a,b`, and nested values are YAML. `types` replace this."""
     from roleml.core.builders.value_types import BoundedNumber, Flag, Integer, ListOf, Number, Text
 
     for name, field in fields.items():
-        flag, kind = f"--{name.replace('_', '-')}", field.kind
+        flag = _OTHER_FLAGS.get(name, f"--{name.replace('_', '-')}")
+        kind = field.kind
         text = field.description.replace("%", "%%") + (
             f" (default: {field.default})" if field.default else ""
         )
@@ -35,7 +39,7 @@ def add_flags(parser: Any, fields: Mapping[str, Field], **types: Callable[[str],
         metavar = "N" if isinstance(kind, Integer | Number | BoundedNumber) else "VALUE"
         if isinstance(kind, ListOf) and name not in types:
             read, metavar = partial(_list, str if isinstance(kind.item, Text) else _value), "A,B"
-        parser.add_argument(flag, type=types.get(name, read), metavar=metavar, help=text)
+        parser.add_argument(flag, dest=name, type=types.get(name, read), metavar=metavar, help=text)
 
 
 def given_flags(arguments: argparse.Namespace, names: Iterable[str]) -> dict[str, Any]:

@@ -211,7 +211,8 @@ class TrainKeywords(TypedDict, total=False):
     missing: Sequence[Any] | Array | None
     """additional markers of a missing value, such as -999."""
     valid: Mapping[str, Any] | None
-    """the valid range by column, as in {temp: [-40, 125]}; other values count as missing."""
+    """the valid range by column, as in {temp: [-40, 125]}; other values count as missing. Its flag is
+    --valid-ranges."""
     sheet: str | None
     """the sheet of an Excel workbook."""
     size: Integer | None
@@ -320,7 +321,8 @@ class StatisticsKeywords(TypedDict, total=False):
     missing: Sequence[Any] | Array | None
     """additional markers of a missing value, such as -999."""
     valid: Mapping[str, Any] | None
-    """the valid range by column, as in {temp: [-40, 125]}; other values count as missing."""
+    """the valid range by column, as in {temp: [-40, 125]}; other values count as missing. Its flag is
+    --valid-ranges."""
     sheet: str | None
     """the sheet of an Excel workbook."""
     reader: str | Callable[..., Any] | None

@@ -73,3 +73,8 @@ def test_the_flag_of_another_command_is_not_taken_for_an_abbreviation_in_silence
     assert capsys.readouterr().err == (
         "roleml train: --batch is an option of another command; here, it is short for --batch-size\n"
     )
+
+
+def test_the_option_valid_leaves_the_abbreviation_of_validation_alone() -> None:
+    options = parser().parse_args(["train", "--valid", "0.2", "--valid-ranges", "{temp: [0, 9]}"])
+    assert (options.validation, options.valid) == (0.2, {"temp": [0, 9]})

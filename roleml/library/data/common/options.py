@@ -266,7 +266,8 @@ class ReadOptions:
     valid: Annotated[
         dict[str, Any] | None,
         Option(
-            "the valid range by column, as in {temp: [-40, 125]}; other values count as missing",
+            "the valid range by column, as in {temp: [-40, 125]}; other values count as missing. "
+            "Its flag is --valid-ranges",
             group=HelpGroup.TABLES,
             for_statistics=True,
         ),
