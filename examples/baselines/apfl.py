@@ -2,7 +2,7 @@
 
 Deng, Kamani and Mahdavi, "Adaptive Personalized Federated Learning", 2020 (arXiv:2003.13461).
 
-Each step updates the shared weights `w`, the own weights `v` and the ratio `alpha`, all from their values
+Each step updates the shared weights `w`, the local weights `v` and the ratio `alpha`, all from their values
 before the step. `alpha` stays between 0 and 1. The personal model mixes `v` with the client's `w` at the end
 of its last round.
 """

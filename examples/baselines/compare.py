@@ -234,7 +234,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     add("--only", nargs="+", choices=names, default=names, metavar="NAME", help=f"of {', '.join(names)}")
     add("--set", type=setting, action="append", default=[], help="an option for all runs, such as rounds=100")
-    add("--lr", type=float, nargs=2, default=[0.1, 0.3], metavar=("LOW", "HIGH"), help="the range of rates")
+    add("--lr", type=float, nargs=2, default=[0.15, 0.4], metavar=("LOW", "HIGH"), help="the range of rates")
     add("--seeds", type=int, default=3, help="the number of seeds")
     add("--output", type=Path, default=Path("comparison"), help="a new folder for the results")
     parsed = parser.parse_args(arguments)

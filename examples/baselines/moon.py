@@ -1,4 +1,4 @@
-"""MOON: a contrastive term pulls a client's representations towards those of the shared model.
+"""MOON: a contrastive term pulls a client's representations towards the shared model's.
 
 Li, He and Song, "Model-Contrastive Federated Learning", CVPR 2021 (arXiv:2103.16257).
 

@@ -55,7 +55,7 @@ class LossSelector(rml.Role):
         return sorted(clients, key=lambda client: generator.expovariate(self.sizes[client]))[:wanted]
 
     def ask(self, task: str, clients: list[Client], **payloads: Any) -> dict[Client, Any]:
-        """Return the answers of clients to a task, without those of the clients that go offline."""
+        """Return the clients' answers to a task. Leave out the clients that go offline."""
         values = {}
         for answer in self.pool.ask(task, dict.fromkeys(clients, rml.Message({}, payloads))):
             if answer.error is None:

@@ -5,5 +5,5 @@ federated:
   clients: 10
   alpha: 0.3
   per_round: 5
-  rounds: 35
+  rounds: 20
   batch_size: 32
