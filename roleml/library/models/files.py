@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import zipfile
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -42,13 +43,20 @@ def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = Fa
 
 
 def read_params(file: str | os.PathLike[str]) -> dict[str, Any]:
-    """Return the weights in an `.npz` or safetensors file, by name."""
+    """Return the weights in an `.npz` or safetensors file, by name. Raises ValueError if it is damaged."""
     if Path(file).suffix == ".npz":
-        with np.load(file) as arrays:
-            return dict(arrays)
+        try:
+            with open(file, "rb") as stream, np.load(stream) as arrays:
+                return dict(arrays)
+        except (zipfile.BadZipFile, EOFError) as error:
+            raise ValueError(f"{file} is damaged: {error}") from error
+    from safetensors import SafetensorError
     from safetensors.torch import load_file
 
-    return load_file(file)
+    try:
+        return load_file(file)
+    except SafetensorError as error:
+        raise ValueError(f"{file} is damaged, or is not a safetensors file: {error}") from error
 
 
 def set_saved_params(model: Any, saved: dict[str, Any], origin: str, *, complete: bool = False) -> None:

@@ -662,6 +662,14 @@ def test_a_site_fetches_a_damaged_model_again_when_it_starts(study, place, name)
     wait_until(lambda: file.read_bytes() == content)
 
 
+@pytest.mark.parametrize("name", ["model.npz", "model.safetensors"])
+def test_predict_names_weights_that_are_cut_short(trained, tmp_path, capsys, name):
+    (tmp_path / "predictor.json").write_bytes((trained / "predictor.json").read_bytes())
+    (tmp_path / name).write_bytes((trained / "model.npz").read_bytes()[:300])
+    assert main(["predict", str(tmp_path), str(trained.with_name("t.csv"))]) == 2
+    assert f"{name} is damaged" in capsys.readouterr().err
+
+
 def test_a_delivery_that_1_1_0_has_stored_keeps_its_receipts_and_can_be_returned_to(study, place):
     study.train()
     place.check_in(place.dave, receipts={})

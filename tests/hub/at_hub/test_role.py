@@ -108,7 +108,7 @@ def test_a_run_gets_an_unused_number_and_a_repeated_submission_the_same(place: P
     (place.folder / "runs" / "8").mkdir(parents=True)
     assert place.alice.submit(submission()) == 9
     with pytest.raises(CommandError, match="this is not a submission"):
-        place.alice.submit(Submission(b"other"))
+        place.alice._send_order("submit", packed=b"other")
 
 
 def test_only_the_open_runs_of_a_user_count_for_the_limit(
