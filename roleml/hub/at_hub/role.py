@@ -23,6 +23,7 @@ from roleml.hosting.foreground import describe
 from roleml.hub.at_hub.archive import Archive
 from roleml.hub.at_hub.audience import SiteAudience, UserAudience
 from roleml.hub.at_hub.deliveries import Deliveries, why_undeliverable
+from roleml.hub.at_hub.holding_back import reason_to_hold_back
 from roleml.hub.at_hub.idle_sites import IdleSites
 from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.record_gaps import mark_gaps
@@ -32,6 +33,7 @@ from roleml.hub.at_hub.store import State, Store
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.unused_passwords import UnusedPasswords
 from roleml.hub.at_hub.views import device_views, hub_pause, run_view, with_history
+from roleml.hub.common.gate import Gate
 from roleml.hub.common.messages import (
     BUSY_S,
     CHUNK_BYTES,
@@ -49,7 +51,7 @@ from roleml.hub.common.messages import (
 from roleml.hub.common.notices import LEAVING, listen_for_notices, send_notice
 from roleml.hub.common.record import UNVERIFIED, Line, Record, gap_warnings
 from roleml.hub.common.shortage import smaller_run_advice
-from roleml.hub.common.submission import RESERVED, Packed, Submission
+from roleml.hub.common.submission import RESERVED, Packed, Study, Submission
 from roleml.hub.common.untrusted_files import open_regular_file
 from roleml.hub.site_rules.policy import refusal_reason
 from roleml.hub.site_rules.settings import HubSettings
@@ -195,6 +197,7 @@ class Hub(Role, Runnable):
                 finished = [(t, self._submissions[t.digest]) for t in ended if t.state == "finished"]
                 for ticket, _ in finished:
                     if ticket.fleet.deliver_as:
+                        ticket.held_back = reason_to_hold_back(ticket, self._runs / str(ticket.number))
                         self._deliveries.hold_back_if_overruled(ticket)
                 if has_news:
                     self._submissions = {
@@ -472,6 +475,7 @@ class Hub(Role, Runnable):
                     sum(each.state in OPEN for each in own) < MOST_OPEN,
                     f"you have {MOST_OPEN} open runs already",
                 )
+                self._require_model_in_use(caller.actor_name, study)
                 number = max([self._last_deleted, *tickets, *folders]) + 1
                 tickets[number] = Ticket(
                     number, caller.actor_name, study.name, submission.digest, study.fleet, study.actors
@@ -479,6 +483,7 @@ class Hub(Role, Runnable):
                 tickets[number].submitted = time.time()
                 if study.fleet.deliver_as:
                     tickets[number].offer_time = self._deliveries.next_time(time.time())
+                tickets[number].in_use = study.in_use
                 tickets[number].smaller_run = smaller_run_advice(study)
                 tickets[number].submission_bytes = len(packed)
                 tickets[number].labelled = {label: [] for label in study.labels}
@@ -490,6 +495,17 @@ class Hub(Role, Runnable):
             self._record_event("submitted", ticket, caller.actor_name)
         self._store_now()
         return number
+
+    def _require_model_in_use(self, owner: str, study: Study) -> None:
+        """Raise CallerError if a run with `not-worse` lacks the model in use. The caller holds the lock."""
+        fleet = study.fleet
+        if not Gate.of(fleet).not_worse:
+            return
+        offer = self._deliveries.model_in_use(owner, str(fleet.deliver_as), fleet.devices, fleet.labels)
+        self.require(
+            offer is None or (study.in_use is not None and study.in_use.checksum == offer.checksum),
+            "the run would not be compared with the model that is in use now; submit it again",
+        )
 
     @Task(expand=True, self_contained=True)
     def submit_with_hub_keys(self, caller: RoleInstanceID, packed: bytes) -> int:
@@ -540,6 +556,19 @@ class Hub(Role, Runnable):
         if has_changed:  # a run has only just finished
             self._advance(has_news=True)
         return None if offer is None else asdict(offer)
+
+    @Service(expand=True)
+    def read_model_in_use(self, caller: RoleInstanceID, number: int, name: str, offset: int) -> bytes:
+        """Return up to `CHUNK_BYTES` of a file of one of the caller's own offered models."""
+        self.require(offset >= 0, "'offset' must not be negative")
+        with self._as_user(caller):
+            delivery = self._deliveries.find(caller.actor_name, number)
+        if delivery is None or name not in delivery.offer.files:
+            raise CallerError(f"the model of run {number} is no longer in use; submit the run again")
+        try:
+            return delivery.read_piece(name, offset, CHUNK_BYTES)
+        except OSError as error:
+            raise CallerError(f"the hub cannot read its copy of {name} of run {number}") from error
 
     @Service(expand=True)
     def deliver_run(self, caller: RoleInstanceID, number: int) -> None:

@@ -76,7 +76,7 @@ class ModelInUse:
 
     @contextmanager
     def _loaded(self) -> Iterator[Any]:
-        """Build the model. Within the block, its own modules hide those of the new model."""
+        """Build the model. Within the block, its own modules hide the new model's."""
         earlier_code = find_spec(EARLIER_CODE)  # only a site that trusts the run has unpacked it
         folders = list(earlier_code.submodule_search_locations or ()) if earlier_code else []
         with importing_from(folders) if folders else nullcontext():
@@ -133,7 +133,7 @@ def _groups(share: Share) -> Array | None:
 def _values_by_sample(model: Any, classes: list[str], inputs: Batches, labelled: Batches) -> Array:
     """Return each sample's value of `metric_of`, for a model with these classes.
 
-    The model gets the samples of `inputs`. The labels are those of the same samples in `labelled`.
+    The model gets the samples of `inputs`. `labelled` has the same samples, with the run's labels.
     """
     schema = labelled.dataset.schema
     # each class of the model as a label of the test set, or -1
