@@ -88,6 +88,8 @@ TIME_OF_DAY = {
     "roleml/hub/execution/process.py",
     "roleml/hub/execution/supervisor.py",  # the age of a file
     "roleml/hub/at_hub/role.py",
+    "roleml/hub/at_site/delivered_models.py",  # the time of an offer
+    "roleml/hub/execution/open_fleet.py",  # places on the timeline
     "roleml/hub/site_rules/site_record.py",  # the age of a file
     "roleml/monitoring/problems.py",
     "roleml/core/actor/reports.py",

@@ -64,6 +64,7 @@ WITH_A_HUB = {
     "submit at_sites.yaml --broker study/alice.invitation": "run 2",
     "watch 2 --broker study/alice.invitation": "accuracy",
     "fetch 2 --broker study/alice.invitation": "runs/",
+    "deliver 2 --broker study/alice.invitation": "model of run 2",
     "submit at_sites.yaml --study 1 --set rounds=1000 --broker study/alice.invitation": "run 3",
     "stop 3 --broker study/alice.invitation": "run 3",
     "ui --port 0 --broker study/alice.invitation &": "http://",
@@ -74,7 +75,7 @@ ELSEWHERE = ["broker up", "broker down"]
 FILES = {
     "training.yaml": "federated: {model: mlp, data: patients.csv, target: diagnosis, clients: 2, rounds: 1}",
     "at_sites.yaml": "federated: {model: mlp, data: patients, target: diagnosis, rounds: 1,"
-    " updates: secure-sum}",
+    " updates: secure-sum}\nfleet: {deliver_as: diagnosis}",
     "site.yaml": "{approve: false}",
     "echo.yaml": "{name: echo, roles: {echo: application.Echo}}",
     "definitions.json": '{"vhosts": [{"name": "/"}]}',

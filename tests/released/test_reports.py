@@ -49,6 +49,8 @@ NOT_COMPARED = re.compile(
 )
 #: the counts of secure sums that the reports of releases showed as scores
 COUNTS = re.compile(r"<li><b>\d+</b>train_samples</li>|coordinator clients\.\w+\.count was always \d+\.")
+#: the outages on a timeline. For an open run, 1.1.0 showed the rests of its sites as outages
+OUTAGES = re.compile(r'<path class="phase phase-offline".*?</path>')
 
 
 def without_counts(text: str) -> str:
@@ -90,4 +92,7 @@ def test_the_stored_runs_show_the_same_numbers_as_before(package_of, tmp_path: P
     assert score in numbers_in(before[f"report of {run}"])
     assert today.keys() == before.keys()
     for name, text in before.items():
-        assert numbers_in(today[name]) == numbers_in(without_counts(text)), name
+        texts = [today[name], without_counts(text)]
+        if "A site rests while its row is empty" in today[name]:
+            texts = [OUTAGES.sub("", each) for each in texts]
+        assert numbers_in(texts[0]) == numbers_in(texts[1]), name

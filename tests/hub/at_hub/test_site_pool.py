@@ -421,7 +421,7 @@ def test_status_and_page_stay_short_with_a_thousand_sites():
     assert len(lines) < 20
     assert max(map(len, lines)) < 140
     page = overview_page(overview)
-    assert (page.count('class="card"'), page.count("<details"), page.count("<dt>pi")) == (1, 3, 1000)
+    assert (page.count('class="card"'), page.count("<details"), page.count("<dt>pi")) == (1, 4, 1000)
 
 
 def test_watching_explains_a_pause_but_not_each_site_that_leaves(monkeypatch):
