@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
+from roleml.library.secure import UNVERIFIED_KEYS_LIMIT
 from roleml.shared.units import some_of
 
 _MOST_NAMES = 10
@@ -52,6 +53,7 @@ class CaveatKind(str, Enum):
     LAYERS_OF_TWO_ROUNDS = "layers-of-two-rounds"
     PERSONAL_MODELS_OF_OTHER_ROUND = "personal-models-of-other-round"
     BEST_LAYERS_MISSING = "best-layers-missing"
+    KEYS_NOT_VERIFIED = "keys-not-verified"
     COMPARED_ON_TRAINED_ROWS = "compared-on-trained-rows"
 
 
@@ -65,6 +67,7 @@ class SiteAbsence(str, Enum):
     REFUSED = "refused the run"
     NOT_APPROVED = "no approval by the owner"
     KEY_NOT_ACCEPTED = "key not accepted by all other sites"
+    OTHER_KEY_RULE = "'verify_keys' differs from the other sites"
     FAILED = "failed"
     REMOVED = "removed from the hub"
     #: only in open runs
@@ -79,6 +82,10 @@ HIDING_KINDS = (CaveatKind.SMALL_TOTALS_HIDDEN, CaveatKind.PARTIAL_SUMS_HIDDEN)
 HIDDEN_NUMBERS = ("f1", "precision", "recall", "auc")
 
 _TEXTS = {
+    CaveatKind.KEYS_NOT_VERIFIED: (
+        "the sites have 'verify_keys: false', so secure aggregation relies on the hub to follow the "
+        f"protocol. {UNVERIFIED_KEYS_LIMIT}"
+    ),
     CaveatKind.R2_OF_ALL_PIXELS: (
         "the clients' r2, and a baseline that follows from it, compare the model with one mean of all "
         "pixels, not with the mean image. A fixed background can make it far higher than scikit-learn's r2"

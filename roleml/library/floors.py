@@ -49,9 +49,13 @@ class Floors:
     #: true if no run gets a column that looks like an identifier; and the columns that the owner exempts
     withholds_identifiers: bool = False
     allowed_identifiers: list[str] = field(default_factory=list)
+    #: false at a site with that rule
+    verify_keys: bool = True
     #: only at the hub: the fewest rows of a class whose total a result may show
     least_total: int = 1
     is_hub: bool = False
+    #: only at the hub: false if the run's sites have `verify_keys: false`
+    sites_verify_keys: bool = True
 
     def columns_of(self, file: Path) -> list[dict[str, Any]]:
         """Return the entries of `columns` for a file or folder."""

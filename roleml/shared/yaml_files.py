@@ -19,7 +19,7 @@ import logging
 import math
 import os
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
@@ -303,8 +303,10 @@ class _Inclusion:
         node.value = [included.get(identity) or own[identity] for identity in order]
 
 
-def load_yaml(filename: str | os.PathLike[str]) -> Any:
+def load_yaml(filename: str | os.PathLike[str], *, edit: Callable[[bytes], bytes] | None = None) -> Any:
     """Read a YAML (or JSON) file: mappings, lists, strings, numbers, booleans, dates, bytes, None.
+
+    `edit` changes the file's content before it is parsed, and should keep its lines.
 
     Raises:
         FileNotFoundError: the file, or an included one, does not exist.
@@ -312,13 +314,15 @@ def load_yaml(filename: str | os.PathLike[str]) -> Any:
             has a key path that does not exist. Or the file exceeds one of the `LIMITS`.
         TypeError: a merged value is not a mapping.
     """
-    return load_yaml_with_marks(filename)[0]
+    return load_yaml_with_marks(filename, edit=edit)[0]
 
 
 ObjectFromYAML = load_yaml
 
 
-def load_yaml_with_marks(filename: str | os.PathLike[str], *, log: bool = True) -> tuple[Any, Marks]:
+def load_yaml_with_marks(
+    filename: str | os.PathLike[str], *, log: bool = True, edit: Callable[[bytes], bytes] | None = None
+) -> tuple[Any, Marks]:
     """Work like `load_yaml`, but also return the locations of all keys and values, for error messages.
 
     Duplicate keys are logged or, with `log=False`, only recorded in the marks.
@@ -326,7 +330,7 @@ def load_yaml_with_marks(filename: str | os.PathLike[str], *, log: bool = True) 
     repeated: list[Repeated] = []
     with Path(filename).open("rb") as stream:
         try:
-            root, _ = _compose(stream, (), repeated)
+            root, _ = _compose(stream, (), repeated, edit)
             found = None if root is None else _construct(root)
         except RecursionError:  # each of several files may be within the limit
             text = beyond("YAML nesting", math.inf, *_TOO_DEEP)
@@ -404,21 +408,28 @@ for _kind in (Loader, _Dumper):
     )
 
 
-class _JSON(io.BytesIO):
-    """The content of a JSON file with tabs replaced by blanks. Strings in JSON cannot contain tabs."""
+class _Content(io.BytesIO):
+    """The content of a file after `edit`. In JSON, blanks replace tabs, which no string can contain."""
 
-    def __init__(self, stream: IO[bytes]) -> None:
-        super().__init__(stream.read().replace(b"\t", b" "))
+    def __init__(self, stream: IO[bytes], edit: Callable[[bytes], bytes] | None) -> None:
+        content = stream.read()
+        if Path(stream.name).suffix == ".json":
+            content = content.replace(b"\t", b" ")
+        super().__init__(edit(content) if edit else content)
         self.name = stream.name
 
 
 def _compose(
-    stream: IO[bytes], including: tuple[Path, ...], repeated: list[Repeated]
+    stream: IO[bytes],
+    including: tuple[Path, ...],
+    repeated: list[Repeated],
+    edit: Callable[[bytes], bytes] | None = None,
 ) -> tuple[Node | None, Loader]:
     size = os.fstat(stream.fileno()).st_size
     if text := beyond("YAML size", size, f"the file has {size:,} bytes", "name a configuration file"):
         raise BrokenFileError(text, file=stream.name)
-    content = _JSON(stream) if Path(stream.name).suffix == ".json" else stream
+    is_edited = edit is not None and size > 0  # a device has no size, and may have no end
+    content = _Content(stream, edit) if is_edited or Path(stream.name).suffix == ".json" else stream
     try:
         loader = Loader(content, including=including, repeated=repeated)
         try:

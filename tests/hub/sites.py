@@ -179,7 +179,8 @@ class Sites:
         with contextlib.ExitStack() as stack:
             if all([self._start(part, stack) for part in parts]):  # noqa: C419  # each site tries
                 least = {name: each.least_rows for name, each in machines.items() if each.least_rows > 1}
-                run = replace(run, min_counts=least)
+                verifies_keys = None if all(each.verify_keys for each in machines.values()) else False
+                run = replace(run, min_counts=least, verifies_keys=verifies_keys)
                 hub = self._process(replace(DeviceSettings(), name=HUB), run, submission)
                 try:
                     hub.lead()

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from roleml.cli.broker.load import ADMIN_PASSWORD
-from roleml.hosting.foreground import telling
+from roleml.hosting.foreground import describe, telling
+from roleml.shared.text_files import read_text
 
 if TYPE_CHECKING:
     from roleml.cli.parsing import Parser
@@ -17,7 +19,8 @@ DESCRIPTION = f"""\
 Prepare a hub: create a broker user for the hub and for each name, and write the hub's file and an invitation
 for each name into FOLDER. An invitation has the broker's address, a password, the certificate authority, and
 for a site safe rules. Repeat the command to add or remove names; the others keep their passwords. After a
-move of the broker, repeat it without names, which updates all invitations.
+move of the broker, repeat it without names, which updates all invitations. NAMES are separated by commas,
+or are @FILE for a file with a name in each line.
 
 By default, the broker is that of ROLEML_BROKER, or else that of 'roleml broker up --host'. With a URL, the
 password of the administrator comes from the URL, from {ADMIN_PASSWORD}, or from the terminal."""
@@ -25,6 +28,7 @@ password of the administrator comes from the URL, from {ADMIN_PASSWORD}, or from
 EPILOG = """\
 examples:
   roleml hub init study --sites north,south,west --users alice
+  roleml hub init fleet --sites @devices.txt --users alice --device-file rules.yaml
   roleml hub init study --broker 'amqps://admin@host?cafile=ca.pem' \\
       --sites north,south,west --users alice
 
@@ -78,4 +82,13 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _split_names(text: str) -> list[str]:
+    """Return the names in a flag's value, or in the file of a value such as `@names.txt`."""
+    if text.startswith("@"):
+        file = Path(text[1:])
+        try:
+            text = re.sub("#.*", "", read_text(file))
+        except (OSError, ValueError) as error:
+            raise argparse.ArgumentTypeError(f"cannot read the names in {file}: {describe(error)}") from error
+        if not text.replace(",", " ").strip():
+            raise argparse.ArgumentTypeError(f"{file} has no names; write one in each line")
     return text.replace(",", " ").split()

@@ -47,11 +47,13 @@ def changed_membership(
     lists = {}
     added = []
     known = set(with_password)
+    removed = set(arguments.remove)
     for key in ("devices", "users", "admins"):
         earlier = getattr(before, key) or []
         named = getattr(arguments, key)
-        lists[key] = [name for name in dict.fromkeys([*earlier, *named]) if name not in arguments.remove]
-        added += [name for name in named if name not in earlier]
+        lists[key] = [name for name in dict.fromkeys([*earlier, *named]) if name not in removed]
+        listed = set(earlier)
+        added += [name for name in named if name not in listed]
         known.update(earlier)
         for name in set(named).intersection(arguments.remove):
             raise CommandError(f"{name} is both added and removed; for a new password, use --rotate {name}")

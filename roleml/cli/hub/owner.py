@@ -104,7 +104,7 @@ def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) 
 
     Unless `in_full` or `as_json` is set, these are only the open runs and the recent ones.
     """
-    from roleml.hub.site_rules.keyring import keys_in_use, pending_key_change
+    from roleml.hub.site_rules.keyring import UNVERIFIED_NOTICE, keys_in_use, pending_key_change, trusts_hub
     from roleml.hub.ui.record_tables import site_table
 
     runs = record.runs()
@@ -117,6 +117,8 @@ def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) 
         say(f"to see {counted(len(earlier), 'earlier run')} too, and all details, add --all")
     for run in runs:
         _print_next_steps(record, run)
+    if trusts_hub(record.folder):
+        say(UNVERIFIED_NOTICE)
     in_use = keys_in_use(record.folder)
     if in_use is not None:
         say(*in_use.describe(record.folder))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -14,6 +14,7 @@ from roleml.hub.at_hub.study_rules import RULES_FILE
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.messages import HUB, OPEN
 from roleml.hub.common.record import Line, Record, login_name
+from roleml.hub.site_rules.name_lists import without_names
 from roleml.hub.site_rules.settings import HubSettings
 from roleml.runs.folder import HUB_RECORD
 from roleml.shared.text_files import read_text
@@ -56,10 +57,13 @@ def without_trust(keys: Mapping[str, Any], users: Collection[str]) -> dict[str, 
     return {**keys, "trusts": {user: key for user, key in trusts.items() if user not in users}}
 
 
-def remove_trust(folder: Path, users: Collection[str]) -> list[Path]:
-    """Remove the signing keys of these users from a study's files, and return the files that had one."""
+def remove_trust(folder: Path, users: Collection[str], holders: Iterable[str]) -> list[Path]:
+    """Remove the signing keys of these users from a study's files, and return the files that had one.
+
+    These are the hub's file, the study's rules, and the invitations of `holders`.
+    """
     changed = []
-    for file, keys in _files_with_trust(folder) if users else ():
+    for file, keys in _files_with_trust(folder, holders) if users else ():
         remaining = without_trust(keys, users)
         if remaining != keys:
             changed.append(update_private_file(file, {"trusts": remaining["trusts"]}))
@@ -81,12 +85,12 @@ def _record_of(settings: HubSettings) -> Record:
     return Record(settings.of_own_machine().own_folder / HUB_RECORD)
 
 
-def _files_with_trust(folder: Path) -> Iterator[tuple[Path, dict[str, Any]]]:
+def _files_with_trust(folder: Path, holders: Iterable[str]) -> Iterator[tuple[Path, dict[str, Any]]]:
     """Yield each file of a study that may have the key `trusts`, with its keys."""
-    for file in (folder / "hub.yaml", folder / RULES_FILE, *sorted(folder.glob(f"*{SUFFIX}"))):
+    for file in (folder / "hub.yaml", folder / RULES_FILE, *(folder / f"{name}{SUFFIX}" for name in holders)):
         keys = None
         with suppress(FileNotFoundError, YAMLError, ValueError):  # no site can use a damaged invitation
             if "trusts" in read_text(file):  # parsing a thousand files would take long
-                keys = load_yaml(file)
+                keys = load_yaml(file, edit=without_names)
         if isinstance(keys, dict):
             yield file, keys

@@ -33,6 +33,7 @@ from roleml.hub.at_hub.study_rules import RULES_FILE, merge_rules, read_rules_fi
 from roleml.hub.at_hub.unused_passwords import UnusedPasswords
 from roleml.hub.common.messages import HUB
 from roleml.hub.site_rules.settings import HubSettings, read_settings
+from roleml.library.secure import UNVERIFIED_KEYS_LIMIT
 from roleml.messaging.rabbitmq.admin.passwords import read_passwords
 from roleml.messaging.rabbitmq.admin.tls import certificate_ends, key_usage_warning
 from roleml.messaging.rabbitmq.url import BrokerURL
@@ -61,13 +62,19 @@ def update_study(arguments: argparse.Namespace) -> None:
     former = former_members(before, members) if members.removed or arguments.device_file else set()
     changes = _read_changes(arguments.device_file, former)
     rules = stored_rules(folder)
-    require_known_invitations(folder)
+    _check_key_rule(arguments.device_file, rules or {}, changes)
     hub_url = _parse_hub_url(before)
     vhost = own_vhost(folder, hub_url, broker_users)
     broker = find_broker(arguments, vhost)
     _refuse_unintended_move(arguments, broker, before, members)
     if members.removed or members.rotated:
         _require_broker_of_study(broker, hub_url, vhost)
+    named = {*arguments.devices, *arguments.users, *arguments.admins, *members.rotated}
+    # A change of some sites reads no other invitation, unless the study moves or loses a user.
+    loses_user = any(is_person(before, name) for name in members.removed)
+    may_concern_all = loses_user or not (named or members.removed) or _may_move(before, broker)
+    holders = [name for name in members.names if may_concern_all or name in named] + members.removed
+    require_known_invitations(folder, holders)
     expiring = certificate_warnings(certificate_ends(broker.local))
     for warning in filter(None, [key_usage_warning(broker.local), *expiring]):
         _warn(warning)
@@ -77,38 +84,44 @@ def update_study(arguments: argparse.Namespace) -> None:
         record_revocations(before, members)
     except (OSError, CommandError) as error:  # the logins have ended, so the files must follow
         _warn(f"the hub's audit log lacks this change: {describe(error)}")
-    if changed_files := remove_trust(folder, former):
+    if changed_files := remove_trust(folder, former, holders):
         names = some_of([each.name for each in changed_files])
         print(f"deleted the signing keys of removed users from 'trusts' in {names}")
         rules = stored_rules(folder)
     hub_login = _hub_login(broker, passwords[HUB])
     changed_at_hub = changed_login_keys(file, hub_login)
     moved_keys = [key for key in changed_at_hub if key != "password"] if before.password else []
-    named = {*arguments.devices, *arguments.users, *arguments.admins, *members.rotated}
     concerns_all = moved_keys or not (named or members.removed)
     invited = [name for name in members.names if concerns_all or name in named]
-    without_file = [name for name in invited if not (folder / f"{name}{SUFFIX}").exists()]
+    without_file = {name for name in invited if not (folder / f"{name}{SUFFIX}").exists()}
+    sites = set(members.devices)
     if rules is None and not before.password:
         rules = {}
-    rules = _update_rules(arguments, members, rules, changes, set(without_file).intersection(members.devices))
+    rules = _update_rules(arguments, members, rules, changes, without_file & sites)
 
     steps: list[Step] = []
     site_steps: list[Step] = []
     holders_by_keys = defaultdict(list)
+    named_sites = set(arguments.devices)
+    added = set(members.added)
+    rotated = set(members.rotated)
     for name in invited:
         invitation = folder / f"{name}{SUFFIX}"
         login = broker.login(name, passwords[name])
-        own_changes = changes if name in arguments.devices else {}
+        own_changes = changes if name in named_sites else {}
         if name in without_file:  # its holder may have taken the only copy
-            keys = [*moved_keys, "password"] if name in members.rotated else moved_keys
+            keys = [*moved_keys, "password"] if name in rotated else moved_keys
             own_changes = merge_rules(rules, own_changes)
         else:
             keys = changed_login_keys(invitation, login)
-        first_step = _write_invitation(folder, name, login, own_changes, members, broker)
-        if keys and name not in members.added:
-            holders_by_keys[name in members.devices, tuple(keys)].append(name)
+        if name in sites:
+            first_step = _invite_site(folder, name, login, own_changes, members)
+        else:
+            first_step = _invite_user(folder, name, login, members, broker)
+        if keys and name not in added:
+            holders_by_keys[name in sites, tuple(keys)].append(name)
         elif name in named or name in without_file:
-            (site_steps if name in members.devices else steps).append(first_step)
+            (site_steps if name in sites else steps).append(first_step)
     if len(site_steps) > _MOST_SITE_STEPS:
         flag = _DATA_FLAG if any(text.endswith(_DATA_FLAG) for _, text in site_steps) else ""
         site_steps = [(f"on each of {len(site_steps)} sites", f"roleml join NAME{SUFFIX}{flag}")]
@@ -125,16 +138,50 @@ def update_study(arguments: argparse.Namespace) -> None:
         command = f"roleml hub {quote_path(file)}"
         steps.insert(0, ("on this machine", f"restart '{command}'" if before.password else command))
     steps += [
-        _new_login_step(names, keys, are_sites=sites) for (sites, keys), names in holders_by_keys.items()
+        _new_login_step(names, keys, are_sites=are_sites)
+        for (are_sites, keys), names in holders_by_keys.items()
     ]
-    if before.password and before.devices and not set(members.devices) <= set(before.devices):
+    verifies_keys = merge_rules(rules, changes).get("verify_keys", True)
+    if "verify_keys" in changes and named_sites - without_file:
+        steps.append(_key_rule_step(sorted(named_sites - without_file), verifies_keys=verifies_keys))
+    if verifies_keys and before.password and before.devices and not sites <= set(before.devices):
         steps.append(
             ("on the other sites", "compare and accept the keys, once 'roleml runs' shows the change")
         )
     steps += _steps_about_users(folder, before, members)
     _warn_about_strangers(rules, members)
     _print_summary(folder, invited, members, steps)
+    if not verifies_keys and (changes or without_file & sites):
+        print("With 'verify_keys: false', the sites trust this hub to follow the protocol.")
+        print(f"{UNVERIFIED_KEYS_LIMIT}.")
     _warn_about_address(broker)
+
+
+def _check_key_rule(file: Path | None, rules: dict[str, Any], changes: dict[str, Any]) -> None:
+    """Raise CommandError if the `changes` in a file need signing keys, which the study's `rules` exclude."""
+    if not merge_rules(rules, changes).get("verify_keys", True):
+        for key in filter(changes.get, ("sites", "accept_keys")):
+            raise CommandError(
+                f"{file} has {key!r}, but the study's rules have 'verify_keys: false'; remove it, or add "
+                "'verify_keys: true'"
+            )
+
+
+def _key_rule_step(names: list[str], *, verifies_keys: bool) -> Step:
+    """Return the step for sites whose invitations have got a value for `verify_keys`."""
+    if verifies_keys:
+        return f"on {some_of(names)}", "set 'verify_keys' and 'sites' in your invitation as in the new one"
+    return f"on {some_of(names)}", (
+        "add 'verify_keys: false' to your invitation, and remove 'sites'.\n"
+        "Until all have done so, each run leaves out the smaller group"
+    )
+
+
+def _may_move(before: HubSettings, broker: StudyBroker) -> bool:
+    """Return True if the hub's file names another address or authority than this broker's."""
+    logins = [broker.login(HUB, "", locally=each) for each in (False, True)]
+    stored = (before.broker, (before.authority or "").strip())
+    return stored not in [(login["broker"], login.get("authority", "")) for login in logins]
 
 
 def _read_changes(file: Path | None, former: set[str]) -> dict[str, Any]:
@@ -273,19 +320,19 @@ def _update_rules(
     return updated
 
 
-def _write_invitation(
-    folder: Path,
-    name: str,
-    login: dict[str, str],
-    rules: dict[str, Any],
-    members: Membership,
-    broker: StudyBroker,
+def _invite_site(
+    folder: Path, name: str, login: dict[str, str], rules: dict[str, Any], members: Membership
 ) -> Step:
-    """Write the invitation of a site or a user, and return the first step of a new holder."""
-    if name in members.devices:
-        written = invite_device(folder, name, login, members.devices, rules)
-        flag = "" if rules.get("data") else _DATA_FLAG
-        return f"on {name}", f"roleml join {written.name}{flag}"
+    """Write the invitation of a site, and return the first step of a new holder."""
+    written = invite_device(folder, name, login, members.devices, rules)
+    flag = "" if rules.get("data") else _DATA_FLAG
+    return f"on {name}", f"roleml join {written.name}{flag}"
+
+
+def _invite_user(
+    folder: Path, name: str, login: dict[str, str], members: Membership, broker: StudyBroker
+) -> Step:
+    """Write the invitation of a user, and return the first step of a new holder."""
     pages = f"{str(broker.api).removesuffix('api')} as {broker.public.vhost}.{name}"
     hint = f"With this password, you can watch the broker at {pages}" if name in members.admins else None
     return f"for {name}", f"roleml submit FILE --broker {invite_user(folder, name, login, hint).name}"

@@ -3,10 +3,23 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from roleml.hub.common.messages import CheckIn
 from roleml.hub.common.status_text import abbreviate_names
+
+#: The hub's refusal for a site that cannot share a secure sum with a run's others, by its `CheckIn.key_rule`.
+OTHER_KEY_RULE = {
+    True: "it verifies signing keys, and the run's other sites have 'verify_keys: false'",
+    False: "it has 'verify_keys: false', and the run's other sites verify signing keys",
+}
+
+
+def commoner_key_rule(sites: Mapping[bool, Collection[str]]) -> bool | None:
+    """Return the `CheckIn.key_rule` of most sites, or None without any. Between equals, keys are verified."""
+    if not (sites[True] or sites[False]):
+        return None
+    return len(sites[True]) >= len(sites[False])
 
 
 def devices_without_consent(check_ins: Mapping[str, CheckIn]) -> dict[str, list[str]]:
@@ -76,9 +89,15 @@ class KeyGenerations:
         #: the key of each site, and the first generation that is known to have it
         self._keys: dict[str, tuple[str, int]] = {}
 
-    def record_fingerprint(self, fingerprint: str) -> None:
-        """Take the fingerprint of the keys that the hub passes on now."""
+    def record_fingerprint(self, fingerprint: str, newest: Iterable[str] = ()) -> None:
+        """Take the fingerprint of the keys that the hub passes on now.
+
+        It is the first one with the keys of the sites `newest`, even if `record` got them earlier.
+        """
         self._current = self._generations.setdefault(fingerprint, len(self._generations))
+        for name in newest:
+            if name in self._keys:
+                self._keys[name] = (self._keys[name][0], self._current)
 
     def record(self, name: str, key: str) -> bool:
         """Take the key of a site, which is among the current ones. Return True if it is new."""
@@ -89,7 +108,7 @@ class KeyGenerations:
 
     def compatible(self, newcomers: Mapping[str, CheckIn], members: Mapping[str, CheckIn]) -> list[str]:
         """Return the newcomers that can join, so that each member has seen the keys of all others."""
-        if not (self._keys and newcomers):
+        if not (self._keys and newcomers) or all(each.key_rule is False for each in newcomers.values()):
             return list(newcomers)
         newest_key = max(map(self._appeared, members), default=-1)
         oldest_view = min(map(self._seen, members.values()), default=math.inf)

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import re
 import textwrap
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ import yaml
 
 from roleml.core.builders.value_types import without_empty
 from roleml.hub.common.formats import checked_content
+from roleml.hub.site_rules.name_lists import NameLists, without_names
 from roleml.hub.site_rules.rules import IDENTIFIERS, SAFE_RULES
 from roleml.hub.site_rules.settings import DEVICE_FILE
 from roleml.shared.collections.nested import value_at
@@ -28,7 +30,7 @@ SUFFIX = ".invitation"
 _LOGIN_KEYS = ("broker", "password", "authority")
 #: the keys that differ from one invitation to the next, or that come from the broker
 OF_LOGIN = ("name", "folder", *_LOGIN_KEYS)
-#: Each invitation lists all sites, and libyaml writes a long list faster.
+#: libyaml writes a long list of names faster.
 _DUMPER = yaml.CSafeDumper if yaml.__with_libyaml__ else yaml.SafeDumper
 
 _SECRET = "It has a password: send it in a safe way, and let nobody else read it."
@@ -52,18 +54,18 @@ _OF_USER = f"""\
 _OF_HUB = "# The file of 'roleml hub'. It has a password. To add names, repeat 'roleml hub init'.\n"
 
 
-def require_known_invitations(folder: Path) -> None:
-    """Raise CommandError if an invitation in the folder has a later format, and so must not be changed."""
-    for file in sorted(folder.glob(f"*{SUFFIX}")):
+def require_known_invitations(folder: Path, names: Iterable[str]) -> None:
+    """Raise CommandError if the invitation of any of these names has a later format, and must not change."""
+    for file in (folder / f"{name}{SUFFIX}" for name in names):
         with suppress(OSError, YAMLError, ValueError):  # a damaged invitation has no known number
             if re.search(r"format['\"]?\s*:", read_text(file)):  # parsing a thousand files would take long
-                checked_content(load_yaml(file), file)
+                checked_content(load_yaml(file, edit=without_names), file)
 
 
 def changed_login_keys(file: Path, login: Mapping[str, str]) -> list[str]:
     """Return the keys in which `login` differs from that of a file, or all if the file is unreadable."""
     with suppress(OSError, YAMLError, ValueError):
-        if isinstance(old := load_yaml(file), dict):
+        if isinstance(old := load_yaml(file, edit=without_names), dict):
             return [key for key in _LOGIN_KEYS if str(old.get(key) or "").strip() != login.get(key, "")]
     return list(login)
 
@@ -77,17 +79,41 @@ def invite_device(
     """
     file = folder / f"{name}{SUFFIX}"
     if changes.get("environment"):  # further variables must not remove the rule among them
-        rule = value_at(load_yaml(file) if file.exists() else SAFE_RULES, "environment", IDENTIFIERS)
+        rule = value_at(
+            load_yaml(file, edit=without_names) if file.exists() else SAFE_RULES, "environment", IDENTIFIERS
+        )
         changes = {**changes, "environment": without_empty({IDENTIFIERS: rule, **changes["environment"]})}
     if file.exists():
-        return update_private_file(file, {**changes, **login})
-    rules = without_empty({**SAFE_RULES, "sites": sites, **changes})
-    explained = [
-        f"# {key}: {DEVICE_FILE.fields[key].description}\n{_yaml_entry(key, value)}\n"
-        for key, value in rules.items()
-    ]
+        return update_private_file(file, {**changes, **_key_changes(file, changes, sites), **login})
+    verifies_keys = changes.get("verify_keys", True)
+    rules = without_empty({**SAFE_RULES, "sites": sites if verifies_keys else None, **changes})
+    explained = [f"{_explanation(key)}\n{_yaml_entry(key, value)}\n" for key, value in rules.items()]
     own = _yaml_entries({"name": name, "folder": f"roleml-{name}", **login})
     return _write_private_file(file, "\n".join([_OF_DEVICE.format(name=name), *explained, own]))
+
+
+@cache
+def _explanation(key: str) -> str:
+    """Return the comment above a rule in a new invitation."""
+    text = f"{key}: {DEVICE_FILE.fields[key].description}"
+    return textwrap.fill(text, 120, initial_indent="# ", subsequent_indent="# ")
+
+
+def _key_changes(file: Path, changes: Mapping[str, Any], sites: list[str]) -> dict[str, Any]:
+    """Return the further changes of an invitation that gets or loses the rule `verify_keys: false`."""
+    if "verify_keys" not in changes:
+        return {}
+    before = load_yaml(file, edit=without_names) or {}
+    if not changes["verify_keys"]:
+        return without_signing_keys(before)
+    if before.get("verify_keys") is False and "sites" not in changes:
+        return {"sites": sites}
+    return {}
+
+
+def without_signing_keys(rules: Mapping[str, Any]) -> dict[str, None]:
+    """Return the changes that clear those of a site's rules which `verify_keys: false` excludes."""
+    return dict.fromkeys(key for key in ("sites", "accept_keys") if key in rules)
 
 
 def invite_user(folder: Path, name: str, login: Mapping[str, str], pages: str | None) -> Path:
@@ -96,7 +122,7 @@ def invite_user(folder: Path, name: str, login: Mapping[str, str], pages: str | 
     file = folder / f"{name}{SUFFIX}"
     own_keys = {}  # such as a proxy
     with suppress(OSError, YAMLError, ValueError):
-        if isinstance(old := load_yaml(file), dict):
+        if isinstance(old := load_yaml(file, edit=without_names), dict):
             own_keys = {key: value for key, value in old.items() if key not in _LOGIN_KEYS}
     return _write_private_file(file, f"{head}\n{_yaml_entries({**login, **own_keys})}")
 
@@ -111,7 +137,10 @@ def update_private_file(file: Path, values: Mapping[str, Any], head: str = "") -
 
     A `broker` without an `authority` removes the file's authority, which would refuse that broker.
     """
-    text = read_text(file) if file.exists() else head
+    lists = NameLists()
+    text = lists.set_aside(read_text(file).encode()).decode() if file.exists() else head
+    for key in values:
+        lists.discard(key)
     try:
         root = yaml.compose(text)
     except yaml.YAMLError as error:  # its text may quote a password
@@ -130,7 +159,7 @@ def update_private_file(file: Path, values: Mapping[str, Any], head: str = "") -
             text = text[: name.start_mark.index] + entries.pop(name.value) + text[end:]
     for entry in filter(None, entries.values()):
         text = f"{text.rstrip()}\n{entry}\n"
-    return _write_private_file(file, text)
+    return _write_private_file(file, lists.put_back(text))
 
 
 def _end_of_value(node: yaml.Node) -> int:
@@ -147,10 +176,22 @@ def _yaml_entries(values: Mapping[str, Any]) -> str:
 def _yaml_entry(key: str, value: Any) -> str:
     if key == "authority":
         return f"{key}: |\n{textwrap.indent(value.strip(), '  ')}"
+    if key == "sites" and value:
+        return f"{key}: {_names_in_one_line(tuple(value))}"
+    return f"{key}: {_in_one_line(value)}"
+
+
+@lru_cache(maxsize=1)
+def _names_in_one_line(names: tuple[str, ...]) -> str:
+    """Return the list of all sites, which is the same in each invitation."""
+    return _in_one_line(list(names))
+
+
+def _in_one_line(value: Any) -> str:
     written = yaml.dump(
-        [value], Dumper=_DUMPER, default_flow_style=True, sort_keys=False, allow_unicode=True, width=1 << 20
+        [value], Dumper=_DUMPER, default_flow_style=True, sort_keys=False, allow_unicode=True, width=1 << 30
     )
-    return f"{key}: {written.strip()[1:-1]}"
+    return written.strip()[1:-1]
 
 
 def _write_private_file(file: Path, text: str) -> Path:

@@ -35,11 +35,12 @@ class Member:
     def is_downloading(self) -> bool:
         return self.download_bytes > 0
 
-    def is_silent(self, now: float) -> bool:
-        """Return True if the site's check-in is overdue, even after a download since its last connection."""
+    @property
+    def silent_after(self) -> float:
+        """The time after which its check-in is overdue, even after a download since its last connection."""
         if not self.is_downloading:
-            return now - self.seen > SILENT_S + self.interval_s - IDLE_S
-        return now - max(self.seen, self.available) > SILENT_S + self.download_bytes / SLOWEST_BYTES_PER_S
+            return self.seen + SILENT_S + self.interval_s - IDLE_S
+        return max(self.seen, self.available) + SILENT_S + self.download_bytes / SLOWEST_BYTES_PER_S
 
     @property
     def works(self) -> bool:

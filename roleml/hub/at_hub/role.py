@@ -26,6 +26,7 @@ from roleml.hub.at_hub.deliveries import Deliveries, why_undeliverable
 from roleml.hub.at_hub.holding_back import reason_to_hold_back
 from roleml.hub.at_hub.idle_sites import IdleSites
 from roleml.hub.at_hub.key_directory import KeyDirectory
+from roleml.hub.at_hub.known_sites import KnownSites
 from roleml.hub.at_hub.record_gaps import mark_gaps
 from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.site_history import SiteHistories
@@ -127,6 +128,7 @@ class Hub(Role, Runnable):
         self._record = Record(runs.with_name(HUB_RECORD))
         self._archive = Archive(runs.with_name("archive"), self._record)
         self._state = State()
+        self._known_sites = KnownSites(self._schedule)
         self._last_deleted = 0
         #: the settings that admit all sites and owners in the schedule; None if they have to be checked
         self._applied: HubSettings | None = None
@@ -189,6 +191,10 @@ class Hub(Role, Runnable):
                     removed = self._remove_unadmitted(settings)
                 if not self._is_connected():
                     schedule.excuse_users(time.time())
+                new_keys = self._keys.publish()
+                if new_keys:
+                    schedule.record_new_keys(new_keys, self._keys.offer(settings)[1])
+                has_news |= self._known_sites.update(time.time())
                 has_news |= schedule.advance(time.time())
                 has_news |= self._deliveries.advance(settings.is_user, has_new_settings=is_reloaded)
                 self._histories.record_losses()
@@ -205,14 +211,12 @@ class Hub(Role, Runnable):
                     }
                     for digest in self._site_copies.keys() - self._submissions.keys():
                         del self._site_copies[digest]
-                    works_for = {name: each.told.works_for for name, each in schedule.members.items()}
-                    devices = {name: each.told.labels for name, each in schedule.members.items()}
                     tickets = list(map(copy.copy, schedule.tickets.values()))
                     self._state = State(
                         tickets,
-                        devices,
+                        self._known_sites.labels,
                         last_deleted=self._last_deleted,
-                        works_for=works_for,
+                        works_for=self._known_sites.works_for,
                         latest_offer_time=self._deliveries.latest_time,
                     )
                 state = self._state
@@ -235,7 +239,7 @@ class Hub(Role, Runnable):
         for name in removed:
             send_notice(self, name)
         self._send_notices(settings, has_news=has_news)
-        if before == now:
+        if before == now and not new_keys:
             return stored
         for each in state.tickets:
             if before.get(each.number) != now.get(each.number):
@@ -447,8 +451,8 @@ class Hub(Role, Runnable):
             own_runs = [
                 run.number for run in self._schedule.open if name in self._schedule.hosts(run).values()
             ]
-            views = device_views(self._schedule, own_runs, time.time())
-        devices = [asdict(view) for view in views if view.name == name]
+            views = device_views(self._schedule, own_runs, time.time(), only=name)
+        devices = list(map(asdict, views))
         return {"version": version_with_commit(), "is_admitted": is_admitted, "devices": devices}
 
     # for users; the broker stores their tasks while the hub is offline

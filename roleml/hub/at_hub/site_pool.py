@@ -6,9 +6,10 @@ checkpoint. Only the flag `rests` changes. A resting site is free for other runs
 
 from __future__ import annotations
 
+import bisect
 import random
 from collections import Counter
-from collections.abc import Collection, Set
+from collections.abc import Collection, Iterable, Set
 
 from roleml.hub.at_hub.consent import KeyGenerations, sites_in_dispute
 from roleml.hub.common.messages import TIME_IS_UP, CheckIn
@@ -30,7 +31,12 @@ class SitePool:
         self._reasons: dict[str, SiteAbsence] = {}
         self._counts = Counter[SiteAbsence]()
         self._keys = KeyGenerations()
-        self._available: Set[str] = set()
+        #: the ready sites that have not accepted some keys
+        self._doubters: dict[str, CheckIn] = {}
+        #: the ready sites that disputes or other runs keep out, and the sites with news since `refresh`
+        self._barred: set[str] = set()
+        self._changed: set[str] = set()
+        self._available: set[str] = set()
         #: see `Availability`. Both are replaced after a change, so that orders can share them
         self.sites: list[str] = []
         self.absent: dict[str, int] = {}
@@ -39,13 +45,15 @@ class SitePool:
         #: the highest `min_count` of any site that has ever been willing
         self.min_count = 1
 
-    def record_fingerprint(self, fingerprint: str) -> None:
+    def record_fingerprint(self, fingerprint: str, newest: Iterable[str] = ()) -> None:
         """Take the current fingerprint of all keys. Sites that do not fit the run change it too."""
-        self._keys.record_fingerprint(fingerprint)
+        self._keys.record_fingerprint(fingerprint, newest)
 
     def remove(self, name: str) -> None:
         """Forget a site that does not fit the run."""
+        self._changed.add(name)
         self._ready.pop(name, None)
+        self._doubters.pop(name, None)
         self._newcomers.pop(name, None)
         if name in self._reasons:
             self._counts[self._reasons.pop(name)] -= 1
@@ -61,7 +69,16 @@ class SitePool:
             self._counts[reason] += 1
             return
         self.min_count = max(self.min_count, told.min_count)
-        (self._ready if was_ready else self._newcomers)[name] = told
+        if was_ready:
+            self._admit(name, told)
+        else:
+            self._newcomers[name] = told
+
+    def _admit(self, name: str, told: CheckIn) -> None:
+        self._changed.add(name)
+        self._ready[name] = told
+        if told.unaccepted_keys:
+            self._doubters[name] = told
 
     def _why_absent(self, told: CheckIn, obstacle: SiteAbsence | None) -> SiteAbsence | None:
         """Return why a site cannot be drawn, as far as that does not depend on other sites or runs."""
@@ -83,24 +100,39 @@ class SitePool:
             occupied: the sites that other runs use or have reserved.
         """
         for name in self._keys.compatible(self._newcomers, self._ready):
-            self._ready[name] = self._newcomers.pop(name)
-        disputed = sites_in_dispute(self._ready)
-        willing = self._ready.keys() - disputed
-        available = willing - occupied
-        if available != self._available:
-            self._available = available
-            self.sites = sorted(available)
+            self._admit(name, self._newcomers.pop(name))
+        disputed = sites_in_dispute(self._ready) if self._doubters else set()
+        busy = {name for name in occupied if name in self._ready} - disputed
+        self._update_available(disputed | busy)
         counts = self._counts + Counter(
             {
                 SiteAbsence.UNDECIDED: len(self._newcomers),
                 SiteAbsence.KEY_NOT_ACCEPTED: len(disputed),
-                SiteAbsence.BUSY: len(willing) - len(available),
+                SiteAbsence.BUSY: len(busy),
             }
         )
         self.absent = {reason.value: counts[reason] for reason in SiteAbsence if counts[reason]}
         before = self.active
-        self.active = {name for name in wanted if name in before or name in available}
+        self.active = {name for name in wanted if name in before or name in self._available}
         return before ^ self.active
+
+    def _update_available(self, barred: set[str]) -> None:
+        """Let all ready sites be available except for the `barred` ones. This looks only at the changes."""
+        changed = self._changed | (barred ^ self._barred)
+        self._changed = set()
+        self._barred = barred
+        available = {name for name in changed if name in self._ready and name not in barred}
+        arrived = available - self._available
+        gone = (changed - available) & self._available
+        if not (arrived or gone):
+            return
+        self._available |= arrived
+        self._available -= gone
+        self.sites = self.sites.copy()
+        for name in gone:
+            del self.sites[bisect.bisect_left(self.sites, name)]
+        for name in arrived:
+            bisect.insort(self.sites, name)
 
     def claim(self, needed: int) -> Set[str]:
         """Return the sites that later runs must leave to this one, beside the active ones."""

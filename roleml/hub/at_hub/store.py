@@ -79,6 +79,26 @@ class _Copy:
     failing: bool = False
 
 
+class _Encoder:
+    """The compressed JSON of states. It keeps the part with all sites, which changes least often."""
+
+    def __init__(self) -> None:
+        self._sites: dict[str, object] = {}
+        self._head = b""
+        self._compressor = zlib.compressobj()
+
+    def encode(self, state: State) -> bytes:
+        sites: dict[str, object] = {"format": FORMAT, "devices": state.devices, "works_for": state.works_for}
+        if sites != self._sites:
+            self._sites = sites
+            self._compressor = zlib.compressobj()
+            self._head = self._compressor.compress(json.dumps(sites).removesuffix("}").encode())
+        rest = asdict(replace(state, devices={}, works_for={}))
+        tail = json.dumps({key: value for key, value in rest.items() if key not in sites}).removeprefix("{")
+        compressor = self._compressor.copy()
+        return self._head + compressor.compress(f", {tail}".encode()) + compressor.flush()
+
+
 class Store:
     """The copies of a hub's state. Use it from one thread at a time."""
 
@@ -86,6 +106,7 @@ class Store:
         self._copies = [_Copy(place) for place in places]
         self._state = State()
         self._large_digests: set[str] = set()
+        self._encoder = _Encoder()
         #: False if `load` has found a place without a readable copy
         self.has_all_copies = True
 
@@ -143,8 +164,7 @@ class Store:
         for digest in submissions.keys() - copy.submissions:
             copy.place.put(digest, bytes(submissions[digest]))
             copy.submissions.add(digest)
-        stored = {"format": FORMAT, **asdict(self._state)}
-        copy.place.put(QUEUE, zlib.compress(json.dumps(stored).encode()))
+        copy.place.put(QUEUE, self._encoder.encode(self._state))
         copy.state = self._state
         copy.failing = False
         for digest in copy.submissions - submissions.keys():

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from roleml.hub.at_hub.invitations import OF_LOGIN, update_private_file
+from roleml.hub.at_hub.invitations import OF_LOGIN, update_private_file, without_signing_keys
 from roleml.hub.site_rules.settings import read_device_keys
 from roleml.shared.usage import CommandError
 
@@ -37,4 +37,6 @@ def merge_rules(rules: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[st
     merged = {**rules, **changes}
     if rules.get("environment") and changes.get("environment"):
         merged["environment"] = {**rules["environment"], **changes["environment"]}
+    if changes.get("verify_keys") is False:
+        merged |= without_signing_keys(merged)
     return merged

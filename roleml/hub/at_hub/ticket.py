@@ -79,6 +79,8 @@ class Ticket:
     model_checksum: str = ""
     #: see `Study.in_use`
     in_use: ComparedModel | None = None
+    #: the `CheckIn.key_rule` of the sites that it takes; None while no fitting site has one
+    verifies_keys: bool | None = None
 
     def __post_init__(self) -> None:
         if self.fleet.open and not self.secret:

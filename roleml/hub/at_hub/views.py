@@ -116,12 +116,13 @@ def _absence_caveats(kind: CaveatKind, reasons: Mapping[str, str]) -> list[Cavea
 
 
 def device_views(
-    schedule: Schedule, visible: Collection[int], now: float, user: str = ""
+    schedule: Schedule, visible: Collection[int], now: float, user: str = "", *, only: str | None = None
 ) -> list[DeviceView]:
-    """Describe the sites for a user. Only the runs with the numbers in `visible` are named."""
+    """Describe the sites, or `only` one, for a user. Only the runs with numbers in `visible` are named."""
     views = []
     running = {each.number: set(schedule.hosts(each).values()) for each in schedule.open if each.hosts}
-    for name in sort_naturally([name for name in schedule.members if name != HUB]):
+    names = schedule.members.keys() if only is None else schedule.members.keys() & {only}
+    for name in sort_naturally([name for name in names if name != HUB]):
         member = schedule.members[name]
         runs = [number for number, devices in running.items() if name in devices]
         state = "busy" if runs else "free"

@@ -32,6 +32,7 @@ from roleml.hub.execution.sandbox.readiness import CANNOT_START
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.enforcement import describe_rules
 from roleml.hub.site_rules.keyring import Keyring
+from roleml.hub.site_rules.name_lists import without_names
 from roleml.hub.site_rules.settings import DeviceSettings, Settings, read_settings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError
@@ -113,7 +114,7 @@ class ReloadingSettings(Generic[S]):
             self._changed = stat.st_mtime_ns
             self._gone_s = math.inf
             settings = self._read()
-            if load_yaml(file) is None:
+            if load_yaml(file, edit=without_names) is None:
                 raise CommandError(_EMPTY)
             self._settings = settings
             self._error = ""

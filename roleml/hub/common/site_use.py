@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from roleml.library.secure import UNVERIFIED_KEYS_LIMIT
+
 #: the remark after each fact that the site cannot verify
 HUBS_WORD = "(on the hub's word)"
 #: the entry of `Use.protection` for the rule `sandbox`, and the limit that goes with each mention of it
@@ -54,6 +56,8 @@ class Use:
     compares_with: str = ""
     #: the ranges of the option `valid`, such as "temp [-40, 125]"
     valid_ranges: list[str] = field(default_factory=list)
+    #: false under the site's rule of that name
+    verify_keys: bool = True
 
     @property
     def only_delivers(self) -> bool:
@@ -136,5 +140,6 @@ class Use:
             ("valid", ranges and f"{ranges}; other values count as missing"),
             ("protection", protection or "none"),
             ("sums", smallest_sum),
+            ("keys", "" if self.verify_keys else f"not verified. {UNVERIFIED_KEYS_LIMIT}"),
             ("epsilon", epsilon),
         ]

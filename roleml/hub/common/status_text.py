@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView, SiteFailure, SiteModel
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.transfers import transfer_lines
+from roleml.library.secure import UNVERIFIED_KEYS_LIMIT
 from roleml.shared.printable import printable
 from roleml.shared.units import counted, some_of
 
@@ -233,7 +234,10 @@ def device_details(device: DeviceView) -> list[tuple[str, str]]:
             text += f", with about {site.budget_left[name]:.3g} of its epsilon left"
         lines.append(("data", text))
     for key, rule in site.rules.items():
-        lines.append((key, json.dumps(rule, ensure_ascii=False, default=str, skipkeys=True).replace('"', "")))
+        text = json.dumps(rule, ensure_ascii=False, default=str, skipkeys=True).replace('"', "")
+        if key == "verify_keys":
+            text += f". {UNVERIFIED_KEYS_LIMIT}"
+        lines.append((key, text))
     return lines
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from roleml.hub.site_rules.proposal import Proposal
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.secure import KEYS
@@ -69,7 +67,9 @@ def _waiver_of_sums(settings: DeviceSettings, run: Proposal) -> str:
         rules.append("secure-sum from 'requires'")
     if settings.sites:
         rules.append("the line 'sites'")
-    if replace(settings, sites=[]).has_keys:
+    if not settings.verify_keys:
+        rules.append("the line 'verify_keys'")
+    if settings.key_folder:
         rules.append(f"the variable {KEYS}")
     revealed = _REVEALED.get(_stated_name(run, "architecture"), _REVEALED_TO_SERVER)
     return f"Otherwise, the site's owner would have to remove {' and '.join(rules)}, for all runs: {revealed}"

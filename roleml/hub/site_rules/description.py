@@ -38,6 +38,8 @@ def describe_site(settings: DeviceSettings) -> SiteDescription:
         "sandbox": settings.sandbox is not None,
     }
     in_force = {key: rule for key, rule in rules.items() if rule}
+    if not settings.verify_keys:
+        in_force["verify_keys"] = False
     return SiteDescription(list(settings.data), in_force, restricted, _budget_left(settings))
 
 

@@ -79,7 +79,8 @@ def require_secure_sum(settings: DeviceSettings, run: Proposal) -> None:
     clients = (*_TRAINERS, "statistics-client", "tree-client")
     if run.secure_sum is None and any(is_class(role, name) for role in run.own for name in clients):
         advice = secure_sum_advice(settings, run)
-        raise ValueError(f"it has signing keys, so it answers only in secure sums; {advice}")
+        cause = "signing keys" if settings.verify_keys else "the rule 'verify_keys: false'"
+        raise ValueError(f"it has {cause}, so it answers only in secure sums; {advice}")
 
 
 def _column_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:

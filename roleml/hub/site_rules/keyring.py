@@ -9,9 +9,9 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
-import os
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
@@ -20,7 +20,7 @@ from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.hub.common.signatures import require_cryptography
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
-from roleml.library.secure import KEYS
+from roleml.library.secure import KEYS, UNVERIFIED_KEYS_LIMIT
 from roleml.shared.files_in_use import delete_file
 from roleml.shared.private_files import warn_if_exposed_on_windows
 from roleml.shared.replacing import replace_text
@@ -41,6 +41,11 @@ _CONSENT = "consent.txt"
 #: The files with the last fingerprint that the owner has confirmed, and with the `sites` without a key.
 _CONFIRMED = "confirmed.txt"
 _MISSING = "missing.txt"
+#: This file in a site's folder tells the owner's commands that the site has `verify_keys: false`.
+_UNVERIFIED = "unverified-keys.txt"
+UNVERIFIED_NOTICE = (
+    f"with 'verify_keys: false', this site trusts its hub to follow the protocol. {UNVERIFIED_KEYS_LIMIT}"
+)
 #: the most names of sites in a sentence
 _MOST_NAMES = 30
 
@@ -121,11 +126,19 @@ class KeysInUse:
         return lines
 
 
+def trusts_hub(device_folder: Path) -> bool:
+    """Return True if the site with this folder has `verify_keys: false`.
+
+    Any earlier keys stay in the folder, so that a changed key still needs consent if the rule is removed.
+    """
+    return (device_folder / _UNVERIFIED).exists()
+
+
 def keys_in_use(device_folder: Path) -> KeysInUse | None:
-    """Return the accepted keys of the site with this folder, or None if it has none."""
+    """Return the accepted keys of the site with this folder, or None if it uses none."""
     folder = device_folder / OWN_KEYS
     keys = dict(line.split(":") for line in KEY_LINE.findall(_read_if_present(folder / _PUBLIC)))
-    if not keys:
+    if not keys or trusts_hub(device_folder):
         return None
     current = fingerprint(keys)
     missing = _read_if_present(folder / _MISSING).split()
@@ -139,7 +152,7 @@ def pending_key_change(device_folder: Path) -> KeyChange | None:
         change = from_mapping(KeyChange, checked_content(json.loads(file.read_bytes()), file))
     except (FileNotFoundError, ValueError, TypeError):  # the site writes a damaged file again at its start
         return None
-    if _read_if_present(file.parent / _CONSENT) == change.fingerprint:
+    if trusts_hub(device_folder) or _read_if_present(file.parent / _CONSENT) == change.fingerprint:
         return None
     return change
 
@@ -219,12 +232,15 @@ class Keyring:
         #: the inputs of the last decision about the offer, and the keys that the log has shown last
         self._decided: object = None
         self._shown: KeysInUse | None = None
+        #: the value of `verify_keys` that the site's folder shows; None until it does
+        self._shown_rule: bool | None = None
 
     def open(self, settings: DeviceSettings) -> None:
         """Read the keys, after making the site's own if it has none. Raises CommandError and OSError."""
+        self._show_rule(settings)
         if self._own or not settings.sites:
             return
-        if {**os.environ, **settings.environment}.get(KEYS):
+        if settings.key_folder:
             raise CommandError(f"with 'sites', a site makes its own key; remove 'sites', or unset {KEYS}")
         require_cryptography("signing keys")
         from roleml.library.secure.identity import read_identity, read_public
@@ -244,15 +260,28 @@ class Keyring:
         self._met = {*met, *self._accepted}
         self._own = self._accepted[name]
 
+    def _show_rule(self, settings: DeviceSettings) -> None:
+        """Tell the owner, in the log and through the site's folder, if the site does not verify keys."""
+        if settings.verify_keys == self._shown_rule:
+            return
+        self._shown_rule = settings.verify_keys
+        with suppress(OSError):  # no run depends on this file
+            if settings.verify_keys:
+                delete_file(settings.own_folder / _UNVERIFIED)
+            else:
+                logger.info("%s", UNVERIFIED_NOTICE)
+                replace_text(settings.own_folder / _UNVERIFIED, UNVERIFIED_NOTICE, durable=False)
+
     def check_in_fields(self, settings: DeviceSettings) -> dict[str, Any]:
         """Return the fields of `CheckIn` about keys: the site's own, the last offer, and the unaccepted."""
         try:
             self.open(settings)
         except (CommandError, OSError) as error:  # 'sites' was added after the start
             self._warn_if_new(str(error))
+        fields: dict[str, Any] = {"verifies_keys": settings.verifies_keys}
         if settings.sites:
-            return {"key": self._own, "keys_seen": self._seen, "unaccepted_keys": sorted(self._doubted)}
-        return {}
+            fields |= {"key": self._own, "keys_seen": self._seen, "unaccepted_keys": sorted(self._doubted)}
+        return fields
 
     def update(self, settings: DeviceSettings, offered: Mapping[str, str] | None) -> bool:
         """Accept the public keys that the hub has `offered`, as far as the owner allows.

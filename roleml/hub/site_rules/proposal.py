@@ -136,6 +136,7 @@ class Proposal:
                 for role in self.own
             ),
             is_open=self.is_open,
+            verify_keys=settings.verify_keys,
             smallest_sum=self.smallest_sum(settings) if self.is_open else 1,
         )
 

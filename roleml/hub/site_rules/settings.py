@@ -9,7 +9,7 @@ import re
 import shlex
 import ssl
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -28,8 +28,9 @@ from roleml.core.builders.value_types import (
 )
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.login import with_host
-from roleml.hub.common.messages import HUB, from_mapping
+from roleml.hub.common.messages import HUB
 from roleml.hub.common.site_use import SANDBOX_LIMIT
+from roleml.hub.site_rules.name_lists import load_with_names
 from roleml.hub.site_rules.rules import (
     ANY,
     IDENTIFIERS,
@@ -39,13 +40,12 @@ from roleml.hub.site_rules.rules import (
     Sandbox,
     read_rules,
 )
-from roleml.library.secure import KEYS
+from roleml.library.secure import KEYS, UNVERIFIED_KEYS_LIMIT
 from roleml.messaging.rabbitmq.proxy import Proxy
 from roleml.runs.settings import settings as values_in
 from roleml.shared import spool
 from roleml.shared.launchers import launcher_command
 from roleml.shared.usage import CommandError, reading
-from roleml.shared.yaml_files import load_yaml_with_marks
 
 logger = logging.getLogger("roleml.hub")
 
@@ -65,6 +65,7 @@ _PROTECTING = (
     "works_for",
     "signed_only",
     "sites",
+    "verify_keys",
     "environment",
     "sandbox",
 )
@@ -190,6 +191,11 @@ class DeviceSettings(Rules, Settings):
     accept_keys: Annotated[
         str | None, Field(_FINGERPRINT, "accept new and changed keys, if all keys have this fingerprint")
     ] = field(default=None, kw_only=True)
+    verify_keys: Annotated[
+        bool,
+        "false, only if you run the hub yourself: the site has no signing keys and no list of 'sites', but "
+        f"still answers only in secure sums. {UNVERIFIED_KEYS_LIMIT}",
+    ] = field(default=True, kw_only=True)
     launcher: Annotated[
         str | None, "the command that runs training scripts here, such as torchrun --nproc-per-node 4"
     ] = field(default=None, kw_only=True)
@@ -205,8 +211,22 @@ class DeviceSettings(Rules, Settings):
 
     @property
     def has_keys(self) -> bool:
-        """True if the runs of this site get signing keys."""
-        return self.name != HUB and bool(self.sites or {**os.environ, **self.environment}.get(KEYS))
+        """True if this site has signing keys, or `verify_keys: false`, which keeps their other effects."""
+        return self.verifies_keys is not None
+
+    @property
+    def verifies_keys(self) -> bool | None:
+        """True if its runs get signing keys, False under `verify_keys: false`, and None with neither."""
+        if self.name == HUB:
+            return None
+        if not self.verify_keys:
+            return False
+        return True if self.sites or self.key_folder else None
+
+    @property
+    def key_folder(self) -> str:
+        """The folder with signing keys that the owner has named in a variable, or an empty text."""
+        return self.environment.get(KEYS, os.environ.get(KEYS, ""))
 
     @property
     def least_rows(self) -> int:
@@ -253,7 +273,12 @@ class HubSettings(Settings):
 
     def of_own_machine(self) -> DeviceSettings:
         """Return the settings with which the hub's machine judges and hosts the servers of runs."""
-        return from_mapping(DeviceSettings, {**asdict(self), "name": HUB})
+        return self._own_machine
+
+    @cached_property
+    def _own_machine(self) -> DeviceSettings:
+        """The result of `of_own_machine`, for which the hub asks many times in a second."""
+        return DeviceSettings(**{each.name: getattr(self, each.name) for each in fields(Settings)}, name=HUB)
 
     def is_user(self, name: str) -> bool:
         """Return True if the hub accepts runs and questions from this name."""
@@ -293,7 +318,18 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
     for path in values["sandbox"].read if values.get("sandbox") else []:
         if not Path(path).exists():
             raise CommandError(f"{path} does not exist; correct or remove it in 'read' of the rule 'sandbox'")
-    return cls(**values)
+    settings = cls(**values)
+    if isinstance(settings, DeviceSettings) and not settings.verify_keys:
+        _require_no_keys(settings)
+    return settings
+
+
+def _require_no_keys(settings: DeviceSettings) -> None:
+    """Raise CommandError if a site with `verify_keys: false` gets keys from outside its file."""
+    if settings.accept_keys:
+        raise CommandError("a site with 'verify_keys: false' has no keys to accept; remove --accept-keys")
+    if settings.key_folder:
+        raise CommandError(f"a site with 'verify_keys: false' uses no signing keys; unset {KEYS}")
 
 
 def read_device_keys(file: Path) -> dict[str, Any]:
@@ -312,7 +348,7 @@ def read_sandbox_rule(file: Path) -> Sandbox | None:
 def _load_document(file: Path) -> tuple[Any, Problems]:
     """Return the content of a file, and a list of problems that has each rule which is written twice."""
     with reading(file):
-        document, marks = load_yaml_with_marks(file, log=False)
+        document, marks = load_with_names(file)
     document = checked_content(document or {}, file)
     problems = Problems(marks)
     paths = [each.path for each in values_in(document)] if marks.repeated else []
@@ -344,11 +380,17 @@ def _validate_and_convert(
     record.check(document, (), problems)
     if is_file and isinstance(document, Mapping) and document.get("hours", True) in (None, []):
         problems.add(("hours",), "it has no period; name one, or remove the key to work at all times")
-    if is_file and isinstance(document, Mapping) and document.get("sandbox", True) is None:
-        problems.add(("sandbox",), "it has no value; write true or false")
+    for key in ("sandbox", "verify_keys"):
+        if is_file and isinstance(document, Mapping) and document.get(key, True) is None:
+            problems.add((key,), "it has no value; write true or false")
     problems.raise_if_any()
     values = without_empty(document)
     values |= read_rules(values, problems)
+    if values.get("verify_keys") is False:
+        for key in filter(values.get, ("sites", "accept_keys")):
+            problems.add(
+                (key,), "a site with 'verify_keys: false' has no signing keys; remove one of the two"
+            )
     if "launcher" in values:
         try:
             search_path = values.get("environment", {}).get("PATH")

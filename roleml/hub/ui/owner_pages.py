@@ -7,7 +7,14 @@ from importlib.util import decode_source
 from pathlib import Path
 
 from roleml.hub.common.site_use import SANDBOX_LIMIT
-from roleml.hub.site_rules.keyring import KeyChange, KeysInUse, keys_in_use, pending_key_change
+from roleml.hub.site_rules.keyring import (
+    UNVERIFIED_NOTICE,
+    KeyChange,
+    KeysInUse,
+    keys_in_use,
+    pending_key_change,
+    trusts_hub,
+)
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
 from roleml.hub.ui.layout import (
     ALL_RUNS,
@@ -58,6 +65,8 @@ def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
         page += note("Use the filter to find earlier runs.")
     if not runs:
         page += note("No run has been offered to this site yet.")
+    if trusts_hub(record.folder):
+        page += "<h2>No signing keys</h2>" + note(f"{UNVERIFIED_NOTICE[0].upper()}{UNVERIFIED_NOTICE[1:]}.")
     in_use = keys_in_use(record.folder)
     if in_use is not None:
         page += _keys_in_use_card(in_use)

@@ -57,7 +57,8 @@ class TableClient(Summand):
         """Raise CallerError if this client answers only in secure sums."""
         self.require(
             not self.has_keys,
-            f"{self.id} has keys, and answers only in secure sums; add 'updates: secure-sum'",
+            f"{self.id} has keys or 'verify_keys: false', and answers only in secure sums; "
+            "add 'updates: secure-sum'",
         )
         self.require(
             not floors().sites, "its rule 'requires' allows only secure sums; add 'updates: secure-sum'"

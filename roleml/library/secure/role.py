@@ -127,7 +127,10 @@ class Summand(Role):
 
     @property
     def has_keys(self) -> bool:
-        """True if the machine has signing keys. Its roles should then reveal values only in sums."""
+        """True if the machine has signing keys, or the rule `verify_keys: false` in their place.
+
+        Its roles should then reveal values only in sums.
+        """
         return machine_has_keys()
 
     def hold(
@@ -154,8 +157,9 @@ class Summand(Role):
             ValueError: a value is not a finite number, the signing keys cannot be read, or `ROLEML_THRESHOLD`
                 is not a number.
         """
+        signs = self.has_keys and floors().verify_keys
         return self._held().hold(
-            self.id, caller, values, signs=self.has_keys, request=request, bits=bits, threshold=threshold
+            self.id, caller, values, signs=signs, request=request, bits=bits, threshold=threshold
         )
 
     @Task(expand=True, self_contained=True)
@@ -172,8 +176,8 @@ class Summand(Role):
 
 
 def machine_has_keys() -> bool:
-    """Return True if this machine has signing keys for secure sums."""
-    return bool(os.environ.get(KEYS))
+    """Return True if this machine has signing keys for secure sums, or the rule `verify_keys: false`."""
+    return bool(os.environ.get(KEYS)) or not floors().verify_keys
 
 
 def _uses_broker(role: Role) -> bool:

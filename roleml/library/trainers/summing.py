@@ -12,6 +12,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Args, Payloads
+from roleml.library.floors import floors
 from roleml.library.rounds.metrics import as_number, checked_test, failed_loss
 from roleml.library.scoring.tally import Tally
 from roleml.library.secure.means import metric_terms, outlier_terms
@@ -68,8 +69,9 @@ class SummingTrainer(BaseModelMaintainer, Summand):
 
     def _accept_steps(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
         if self.has_keys and not any(step["name"] == "secure-sum" for step in steps or ()):
+            cause = f"signing keys ({KEYS})" if floors().verify_keys else "the rule 'verify_keys: false'"
             raise CallerError(
-                f"{self.id} has signing keys ({KEYS}), so it sends no single updates; add secure-sum to the "
+                f"{self.id} has {cause}, so it sends no single updates; add secure-sum to the "
                 f"option 'updates' of {caller}"
             )
         self.updates.prepare(caller, steps)

@@ -17,6 +17,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
+from roleml.library.floors import floors
 from roleml.library.rounds.clients.answers import Answer, Answers
 from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.transfers.sent_models import broker_mailbox
@@ -177,7 +178,7 @@ class SecureSums:
 
         server = ServerSide(receipts, threshold)
         warn = partial(warn_once, self._role.logger)
-        if not server.signed and not is_simulated(self._role):
+        if not server.signed and floors().sites_verify_keys and not is_simulated(self._role):
             warn(UNSIGNED)
         rare = {each for receipt in receipts.values() for each in receipt.fields} - {*server.plan.fields}
         rare = {each for each in rare if not each.name.startswith(OUTLIERS)}  # a 1.1.0 site lacks this term

@@ -1,0 +1,1 @@
+"""A fleet of thousands of devices with the rule `verify_keys: false`."""
