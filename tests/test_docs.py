@@ -113,6 +113,7 @@ WRITTEN_BY_READERS = {"my_roles.py", "screening.py", "train.py"}
 OF_OTHERS = {
     "TensorDataset",
     "PyDataset",
+    "NoNewPrivileges",
     "AbstractIOReference",
     "AMQPConnectorException",
     "SelectorIOServicesAdapter",

@@ -9,7 +9,6 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from numbers import Integral, Real
 from typing import Any, ClassVar
 
 import numpy as np
@@ -34,6 +33,7 @@ from roleml.shared.errors import option_error
 
 #: the largest norm of a regression's gradient; the squared error of an outlier would make the weights diverge
 _LARGEST_GRADIENT = 1.0
+_NUMBER = (int, float, np.integer, np.floating)
 
 
 class MLPClassifierModel:
@@ -391,19 +391,21 @@ class MLPClassifierModel:
         return np.asarray(x, dtype=np.float32).reshape(len(x), -1)
 
 
-def _check_settings(
-    n_features: int, n_classes: int, hidden: Sequence[int], momentum: float, l2: float
-) -> None:
+def _check_settings(n_features: Any, n_classes: Any, hidden: Any, momentum: Any, l2: Any) -> None:
     """Raise ValueError for arguments that give no network that can be trained."""
     for name, count in {"n_features": n_features, "n_classes": n_classes}.items():
-        if not (isinstance(count, Integral) and count > 0):
+        if not _is_count(count):
             raise option_error(name, f"is {count!r}; write a whole number of at least 1")
-    if not (isinstance(hidden, Iterable) and all(isinstance(each, Integral) and each > 0 for each in hidden)):
+    if not (isinstance(hidden, Iterable) and all(map(_is_count, hidden))):
         raise option_error("hidden", f"is {hidden!r}; write the width of each hidden layer, such as [64, 32]")
-    if not (isinstance(momentum, Real) and 0 <= momentum <= 1):
+    if not (isinstance(momentum, _NUMBER) and 0 <= momentum <= 1):
         raise option_error("momentum", f"is {momentum!r}; write a number from 0 to 1")
-    if not (isinstance(l2, Real) and 0 <= l2 < math.inf):
+    if not (isinstance(l2, _NUMBER) and 0 <= l2 < math.inf):
         raise option_error("l2", f"is {l2!r}; write a finite number that is not negative")
+
+
+def _is_count(value: object) -> bool:
+    return isinstance(value, int | np.integer) and int(value) > 0
 
 
 def _as_labels(y: Any) -> Array:

@@ -69,10 +69,10 @@ def sandbox_obstacle(settings: DeviceSettings, machine_folder: Path, login_files
     if process.returncode == 0:
         return ""
     lines = process.stderr.decode(errors="replace").strip().splitlines()
-    error = lines[-1].rstrip(".") if lines else f"{program} exits with {process.returncode}"
-    if error.startswith("bwrap: ") and not error.startswith("bwrap: execvp"):
-        return ". ".join([error, *advice_on_start(program)])
-    return f"{error}. {_HIDDEN_SOFTWARE}"
+    cause = lines[-1].rstrip(".") if lines else f"{program} exits with {process.returncode}"
+    if cause.startswith("bwrap: ") and not cause.startswith("bwrap: execvp"):
+        return ". ".join([cause, *advice_on_start(program)])
+    return f"{cause}. {_HIDDEN_SOFTWARE}"
 
 
 class Readiness:
