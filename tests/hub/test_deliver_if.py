@@ -187,7 +187,7 @@ def test_a_ruinous_model_is_held_back_with_both_scores_and_its_own_exit_code(nig
     capsys.readouterr()
     assert _watch_until_result(place.alice, 2) == 4
     shown = " ".join(capsys.readouterr().err.split())
-    assert "held back: it is clearly worse than the baseline (rmse " in shown
+    assert "held back: it is clearly worse than a constant prediction (rmse " in shown
     assert (
         f"worse than the model in use, from run 1; it has mae {new.mean():.3f}, and {in_use.mean():.3f}"
         in shown
@@ -372,6 +372,7 @@ def test_a_site_that_cannot_test_the_model_in_use_is_in_neither_score(plain_nigh
 
 TESTED = {"clients.test_accuracy": 0.85, "clients.test_loss": 0.4, "clients.test_f1": "nan"}
 PAIRED = {"metric": "accuracy", "samples": 99, "new": 0.85, "in_use": 0.87}
+FORECAST = (("", 9.0), (".baseline", 2.0))
 IN_USE = ComparedModel(1, "")
 
 
@@ -391,7 +392,13 @@ IN_USE = ComparedModel(1, "")
             "not-worse",
             None,
             {"clients.test_accuracy": 0.1, "clients.test_confusion": [[0, 90], [0, 10]]},
-            "it is clearly worse than the baseline (accuracy 0.100 against 0.900)",
+            "it is clearly worse than a constant prediction (accuracy 0.100 against 0.900)",
+        ),
+        (
+            "not-worse",
+            None,
+            {f"clients.test_{name}{end}": value for name in ("mae", "rmse") for end, value in FORECAST},
+            "it is clearly worse than repeating the last value (rmse 9.000 against 2.000)",
         ),
         ("not-worse", IN_USE, {**TESTED, "comparison": {**PAIRED, "interval": [-0.05, 0.01]}}, ""),
         (

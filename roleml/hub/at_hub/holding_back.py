@@ -48,7 +48,7 @@ def _unmet_conditions(gate: Gate, in_use: ComparedModel | None, result: object) 
     paired = PairedScores.of(result)
     reasons = list(_missed_limits(gate, tested))
     if gate.not_worse and caveats_against_totals(tested):
-        reasons.append(f"it is clearly worse than the baseline{_baseline_scores(tested)}")
+        reasons.append(f"it is clearly worse than {_describe_baseline(tested)}")
     if in_use is not None:
         reasons += _objections_of_comparison(in_use, paired)
     yield from reasons
@@ -77,12 +77,13 @@ def _missed_limits(gate: Gate, tested: Scores) -> Iterator[str]:
             yield f"its {name} is {score.value:.4g}, below the limit {limit:g}"
 
 
-def _baseline_scores(tested: Scores) -> str:
-    """Return words such as " (rmse 9.1 against 2.0)" for a model that is worse than its baseline."""
+def _describe_baseline(tested: Scores) -> str:
+    """Return words such as "a constant prediction (rmse 9.1 against 2.0)" for the better baseline."""
+    kind = "repeating the last value" if tested.last_value_scores() else "a constant prediction"
     name = "rmse"
     baseline = tested.baseline_rmse()
     if baseline is None:
         name = "accuracy"
         counts = list(map(sum, tested.confusions["confusion"]))
         baseline = max(counts) / sum(counts)
-    return f" ({name} {format_number(tested.numbers[name].value)} against {format_number(baseline)})"
+    return f"{kind} ({name} {format_number(tested.numbers[name].value)} against {format_number(baseline)})"
