@@ -48,7 +48,7 @@ class Fleet(contextlib.ExitStack):
         self.invited = invited
         self._folder = folder
         self._names = [f"sensor{number:06}" for number in range(invited + REMOVALS)]
-        self._sites = self.enter_context(ThreadSites())
+        self._sites: ThreadSites
         self._node: Node
         self._hub: psutil.Process
         self._client: HubClient
@@ -73,6 +73,7 @@ class Fleet(contextlib.ExitStack):
     def enrol(self, count: int) -> Cost:
         """Start the hub, and connect so many sites. The hub's time includes the check-ins of earlier ones."""
         self._hub = self._launch("hub", "hub", f"{STUDY}/hub.yaml")
+        self._sites = self.enter_context(ThreadSites())
         self._client = self.enter_context(connect(str(self._folder / ALICE)))
         self._switch_on(1)  # the first process has to import RoleML
         return self._measure(lambda: self._switch_on(count - 1), count - 1)
@@ -125,7 +126,7 @@ class Fleet(contextlib.ExitStack):
             raise RuntimeError(f"the run has not finished: {view}")
         connected = self._sites.count + 1
         seconds = self._wait("delivery", lambda: f" {connected} of " in self._delivery_text())
-        models = list(self._folder.glob(f"{STUDY}/roleml-*/delivered/alice/wear/run-1-*/model.safetensors"))
+        models = list(self._folder.glob(f"{STUDY}/roleml-*/delivered/alice/wear/run-1-*/model.npz"))
         if len(models) != connected:
             raise RuntimeError(f"only {len(models)} of {connected} sites have the model")
         answers = self._roleml("predict", str(models[-1].parents[1]), "readings.csv").splitlines()[1:]

@@ -30,6 +30,8 @@ from roleml.shared.usage import CommandError, reading
 
 #: The most users in one import, so that no request of a large study reaches the timeout.
 USERS_PER_IMPORT = 100
+#: With more users, a small change does not list them all: that takes the broker a second for 10,000.
+LARGE_STUDY = 1000
 _CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 
@@ -95,7 +97,10 @@ class StudyBroker:
             provision = Provision(vhost, passwords, observers=members.admins, standing=passwords)
         except ValueError as error:
             raise CommandError(str(error)) from error
-        at_broker = {user["name"] for user in self.api.get("users")}
+        if members.has_changes and len(kept) > LARGE_STUDY:
+            at_broker = self._users_of_large_study(provision, members, kept, revoked)
+        else:
+            at_broker = self._all_users()
         staying = at_broker - revoked
         missing = [name for name in passwords if provision.user_of(name) not in staying]
         is_small_change = (
@@ -117,6 +122,19 @@ class StudyBroker:
         if error_of_login := self.hub_login_error(passwords[HUB]):
             raise error_of_login
         return passwords
+
+    def _all_users(self) -> set[str]:
+        return {user["name"] for user in self.api.get("users")}
+
+    def _users_of_large_study(
+        self, provision: Provision, members: Membership, kept: Collection[str], revoked: set[str]
+    ) -> set[str]:
+        """Return the study's users at the broker, assuming that those are there that need no change."""
+        unknown = set(map(provision.user_of, provision.passwords)).difference(kept)
+        asked = {*map(provision.user_of, [HUB, *members.added]), *revoked, *unknown}
+        if len(asked) > USERS_PER_IMPORT:
+            return self._all_users()
+        return (set(kept) - asked) | {user for user in asked if self.api.has("users", user)}
 
     def _require_own_users(self, provision: Provision, revoked: set[str], file: Path) -> None:
         """Raise CommandError if the broker has one of these users with another password."""

@@ -14,6 +14,8 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
+from roleml.cli.hub import study_broker
+from roleml.cli.main import main
 from roleml.core.context import RoleInstanceID
 from roleml.hub.at_hub import key_directory
 from roleml.hub.at_hub.known_sites import KnownSites
@@ -26,6 +28,8 @@ from roleml.hub.common.messages import HUB, Activity
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
 from roleml.library.caveats import SiteAbsence
 from roleml.library.conductor.fleet import FleetOptions
+from roleml.messaging.rabbitmq.admin.management import ManagementAPI
+from roleml.messaging.rabbitmq.url import BrokerURL
 from tests.hub.at_hub import test_init
 from tests.hub.at_hub.test_init import init, invitation
 from tests.hub.at_hub.test_site_pool import NEW, Fleet
@@ -301,3 +305,21 @@ def test_a_file_without_names_is_an_error(users, capsys, content, error):
     with pytest.raises(SystemExit):
         init("--sites", "@names.txt", "--users", "alice")
     assert error in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_a_large_study_changes_its_users_at_a_real_broker_without_listing_them(managed_node, monkeypatch):
+    monkeypatch.setattr(study_broker, "LARGE_STUDY", 1)
+    management = f"http://127.0.0.1:{managed_node.management_port}"
+    flags = ["hub", "init", "large", "--broker", managed_node.url(vhost="large"), "--management", management]
+    assert main([*flags, "--sites", "north,south,west", "--users", "alice"]) == 0
+    api = ManagementAPI.beside(BrokerURL.parse(managed_node.url()), management)
+    api.delete("users", "large.west")
+    with monkeypatch.context() as patch:
+        patch.setattr(study_broker.StudyBroker, "_all_users", None)
+        assert main([*flags, "--remove", "south,west", "--sites", "east"]) == 0
+    names = {user["name"] for user in api.get("users") if user["name"].startswith("large.")}
+    assert names == {"large.hub", "large.alice", "large.north", "large.east"}
+    for name in names:
+        api.delete("users", name)
+    api.delete("vhosts", "large")

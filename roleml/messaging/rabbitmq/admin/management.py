@@ -105,6 +105,16 @@ class ManagementAPI:
         """
         return self._decode(self._ask("GET", path, None, {"columns": ",".join(columns)} if columns else {}))
 
+    def has(self, *path: str) -> bool:
+        """Return True if there is an object at a path. Raises the errors of `get`."""
+        try:
+            self._ask("GET", path, None)
+        except MsgConnectionError as error:
+            if getattr(error.__cause__, "code", None) == HTTPStatus.NOT_FOUND:
+                return False
+            raise
+        return True
+
     def exported_users(self) -> list[dict[str, Any]]:
         """Return all users, each with its ``name`` and ``password_hash``. Raises the errors of `get`.
 
