@@ -56,7 +56,7 @@ def measure(invited: int, connected: int, options: argparse.Namespace) -> Figure
     folder = Path(tempfile.mkdtemp(prefix="large-fleet-"))
     print(f"{invited} invited, {connected} connected, in {folder}", file=sys.stderr)
     late = max(1, round(LATE_SHARE * connected))
-    with ending_descendants(), Fleet(folder, invited) as fleet:
+    with Fleet(folder, invited) as fleet:
         figures = Figures(
             fleet.invite(),
             fleet.remove_some(),
@@ -118,9 +118,10 @@ def main() -> None:
         parser.error("--connected must be from 20 times --per-round to --invited")
     raise_open_files_limit()
     os.environ |= {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
-    few_remove_s = removal_among_few_s()
-    small = measure(options.invited // 10, options.connected // 10, options)
-    large = measure(options.invited, options.connected, options)
+    with ending_descendants():
+        few_remove_s = removal_among_few_s()
+        small = measure(options.invited // 10, options.connected // 10, options)
+        large = measure(options.invited, options.connected, options)
     rows = list(compare(large, small, few_remove_s))
     report(rows, f"{options.invited:,} invited and {options.connected:,} connected / a tenth")
     write(rows, options.json)
