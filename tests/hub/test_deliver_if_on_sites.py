@@ -57,7 +57,7 @@ def run_in_use(world, site):
     return int(file.read_text().split("-")[1]) if file.exists() else None
 
 
-def test_a_bad_model_never_goes_live_and_a_run_without_sites_gives_up(world, capsys):
+def test_a_bad_model_never_goes_live_and_a_run_without_sites_or_hub_gives_up(world, capsys, monkeypatch):
     assert submit(world, {"per_round": 2}, "--watch", open=True) == 0
     assert submit(world, {"per_round": 2, **RUINOUS}, "--watch", open=True) == 4
     assert "it is worse than the model in use, from run 1" in " ".join(capsys.readouterr().err.split())
@@ -65,6 +65,15 @@ def test_a_bad_model_never_goes_live_and_a_run_without_sites_gives_up(world, cap
     assert [run_in_use(world, name) for name in NAMES] == [1, 1]
     assert submit(world, {}, "--watch", at_least=3, start_within_s=1) == 1
     assert "it has not started within 1 s" in " ".join(capsys.readouterr().err.split())
+
+    def end_hub(_notes, client, _number):
+        world.end("hub")
+        assert client._patience_s == 3600
+        client._patience_s = 1.0
+
+    monkeypatch.setattr("roleml.hub.at_user.shown_notes.ShownNotes.send_to_hub", end_hub)
+    assert submit(world, {}, "--watch", at_least=3, start_within_s=3600) == 3
+    assert "the hub has not answered for 1 s" in " ".join(capsys.readouterr().err.split())
 
 
 @pytest.mark.long

@@ -31,6 +31,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.observers import OBSERVER_ROLE, new_session, owner_of
 from roleml.messaging.progress import TransferProgress
 from roleml.shared.errors import RoleMLError
+from roleml.shared.units import ago
 from roleml.shared.usage import CommandError
 
 #: The interval of questions to a hub that is offline, or whose release sends no notices.
@@ -39,6 +40,8 @@ POLL_S = 0.5
 CHECK_S = 2.0
 #: A user gives up after refusals of her login for this time. A restored broker lacks its users for a while.
 LONGEST_REFUSAL_S = 600.0
+#: The least time for which the submitter of a run with `start_within_s` waits for an answer of the hub.
+LEAST_PATIENCE_S = 60.0
 #: The remote types of errors if the hub is away, or is just starting or stopping.
 _OF_ABSENCE = ("", None, "HandlerError", "NotTakenError", "StatusError")
 
@@ -57,10 +60,16 @@ class HubClient(Role):
         #: False once the hub has turned out to have an earlier release
         self._gets_notices = True
         self._has_login = True
+        #: the time for which the hub may stay silent, and the monotonic time of the first unanswered call
+        self._patience_s = math.inf
+        self._unanswered_since_s = math.inf
+        self._has_given_up = False
 
     def submit(self, submission: Submission) -> int | None:
         """Queue a run, and return its number. None means that the broker stores it for an offline hub."""
-        keys = [key for key in HUB_KEYS if key in (submission.study.config.get("fleet") or {})]
+        fleet = submission.study.config.get("fleet") or {}
+        self._patience_s = max(fleet.get("start_within_s") or math.inf, LEAST_PATIENCE_S)
+        keys = [key for key in HUB_KEYS if key in fleet]
         if not keys:
             return self._send_order("submit", packed=submission.pack())
         try:
@@ -128,7 +137,7 @@ class HubClient(Role):
     def follow(self, number: int) -> Iterator[RunView | None]:
         """Yield the state of a run at each change and every few seconds, until it has ended.
 
-        Yield None while the hub is offline.
+        Yield None while the hub is offline, unless `stop_if_hub_stays_away` ends the wait.
         """
         while True:
             try:
@@ -137,6 +146,8 @@ class HubClient(Role):
                     if view.state not in OPEN:
                         return
             except MsgConnectionError:
+                if self._has_given_up:
+                    raise
                 yield None
                 time.sleep(POLL_S)
 
@@ -149,7 +160,7 @@ class HubClient(Role):
 
     def stop_following(self) -> None:
         """Tell the hub that this session needs no further notices."""
-        if self._is_listening and self._gets_notices and self._has_login:
+        if self._is_listening and self._gets_notices and self._has_login and not self._has_given_up:
             send_notice(self, HUB, LEAVING)
 
     def _views_until(self, number: int, end_s: float) -> Iterator[RunView]:
@@ -197,8 +208,24 @@ class HubClient(Role):
 
     def ask(self, service: str, **args: Any) -> Any:
         """Call a service of `roleml.hub.at_hub.role.Hub`."""
-        with self._explain_ended_login(), _translate_hub_errors():
-            return self.call(HUB_ROLE, service, args)
+        self._unanswered_since_s = min(self._unanswered_since_s, time.monotonic())
+        with self._explain_stop(), _translate_hub_errors():
+            answer = self.call(HUB_ROLE, service, args)
+        self._unanswered_since_s = math.inf
+        return answer
+
+    def stop_if_hub_stays_away(self, closed: threading.Event) -> None:
+        """Wait until `closed` is set, or the hub has been silent for the last run's `start_within_s`.
+
+        In the second case, stop the actor, which also ends a call that waits for the broker.
+        """
+        actor = self.base
+        assert isinstance(actor, BaseActor)
+        while not closed.wait(POLL_S):
+            if time.monotonic() - self._unanswered_since_s > self._patience_s:
+                self._has_given_up = True
+                actor.stop(0)
+                return
 
     def stop_if_login_ends(self, closed: threading.Event) -> None:
         """Wait until `closed` is set, or the broker will not accept this user's login again.
@@ -214,11 +241,16 @@ class HubClient(Role):
                 return
 
     @contextmanager
-    def _explain_ended_login(self) -> Iterator[None]:
-        """Replace the error of a call that `stop_if_login_ends` has ended."""
+    def _explain_stop(self) -> Iterator[None]:
+        """Replace the error of a call that `stop_if_login_ends` or `stop_if_hub_stays_away` has ended."""
         try:
             yield
         except RoleMLError as error:
+            if self._has_given_up:
+                raise MsgConnectionError(
+                    f"the hub has not answered for {ago(self._patience_s)}, and 'start_within_s' allows no "
+                    "longer wait; once the hub is back, 'roleml runs --broker' shows the run's state"
+                ) from error
             if self._has_login:
                 raise
             raise CommandError(
@@ -229,7 +261,7 @@ class HubClient(Role):
 
     def _send_order(self, channel: str, **args: Any) -> int | None:
         """Call a task of the hub, and return the run's number. Return None if the hub is offline."""
-        with self._explain_ended_login(), _translate_hub_errors():
+        with self._explain_stop(), _translate_hub_errors():
             task = self.call_task(HUB_ROLE, channel, args)
             while True:
                 try:
@@ -263,17 +295,22 @@ def connect(broker: str | None = None, name: str | None = None) -> Iterator[HubC
     actor = BaseActor(Context.build(ActorProfile(new_session(user))), broker=url)
     client = HubClient()
     closed = threading.Event()
-    watcher = threading.Thread(
-        target=client.stop_if_login_ends, args=(closed,), name="roleml-login", daemon=True
-    )
+    watchers = [
+        threading.Thread(target=client.stop_if_login_ends, args=(closed,), name="roleml-login", daemon=True),
+        threading.Thread(
+            target=client.stop_if_hub_stays_away, args=(closed,), name="roleml-wait", daemon=True
+        ),
+    ]
     try:
         actor.add_role(OBSERVER_ROLE, client)
         actor.start()
-        watcher.start()
+        for watcher in watchers:
+            watcher.start()
         yield client
     finally:
         closed.set()
-        if watcher.is_alive():
-            watcher.join()
+        for watcher in watchers:
+            if watcher.is_alive():
+                watcher.join()
         client.stop_following()
         actor.stop(CHECK_S)
