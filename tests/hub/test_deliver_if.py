@@ -391,6 +391,18 @@ IN_USE = ComparedModel(1, "")
         (
             "not-worse",
             None,
+            {**TESTED, "clients.test_loss": "nan"},
+            "its loss is nan, so it cannot be compared with the baseline",
+        ),
+        (
+            "not-worse",
+            None,
+            {"clients.test_mae": 1e30, "clients.test_rmse": "inf", "clients.test_r2": "-inf"},
+            "its rmse is inf, so it cannot be compared with the baseline",
+        ),
+        (
+            "not-worse",
+            None,
             {"clients.test_accuracy": 0.1, "clients.test_confusion": [[0, 90], [0, 10]]},
             "it is clearly worse than a constant prediction (accuracy 0.100 against 0.900)",
         ),

@@ -17,8 +17,10 @@ from roleml.hosting.foreground import describe
 from roleml.hub.at_hub.delivery import IN_USE, Delivery, describe_state
 from roleml.hub.at_hub.download_turns import DownloadTurns
 from roleml.hub.at_hub.schedule import Schedule
+from roleml.hub.at_hub.site_history import SiteHistories
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.delivery import FETCHING, SUBMISSION, UNDELIVERABLE, Offer
+from roleml.hub.common.gate import Gate
 from roleml.hub.common.messages import HUB, CheckIn, SiteModel
 from roleml.hub.common.submission import Packed, Submission
 from roleml.library.conductor.helpers import match_actors
@@ -93,6 +95,24 @@ class Deliveries:
             return
         if offer.number < ticket.number and offer.submitted > _offer_time(ticket):
             ticket.held_back = f"the model of run {offer.number} was put into use after this run's submission"
+
+    def hold_back_if_uncompared(self, ticket: Ticket, histories: SiteHistories) -> None:
+        """Hold back a run with `not-worse` and without a model in use, if any of its sites has one.
+
+        The run of that model may be deleted, may have had only some of the sites, or may have ended later.
+        """
+        fleet = ticket.fleet
+        if ticket.held_back or ticket.in_use is not None or not Gate.of(fleet).not_worse:
+            return
+        for site in self._chosen_sites(ticket.owner, fleet.devices, fleet.labels):
+            for model in self.models_at(site, histories.of(site).models):
+                number = model.offered or model.run
+                if (model.owner, model.name) == (ticket.owner, fleet.deliver_as) and number != ticket.number:
+                    ticket.held_back = (
+                        f"it cannot be compared with the model of {site}, from run {number}: at the "
+                        "submission, the hub did not offer that model to all sites of this run"
+                    )
+                    return
 
     def add(self, ticket: Ticket, packed: Packed, results: Path) -> None:
         """Copy the model of a finished run from its folder `results`. The next `advance` offers it.
@@ -192,13 +212,7 @@ class Deliveries:
         `devices` and `labels` choose the sites, as in the section `fleet`. The result is the latest offer
         that is meant for all of them, so it follows `roleml deliver`.
         """
-        members = self._schedule.members
-        sites = {
-            site: members[site].told
-            for site in match_actors([each for each in members if each != HUB], devices)
-            if set(labels) <= set(members[site].told.labels)
-            and owner in (members[site].told.works_for or [owner])
-        }
+        sites = self._chosen_sites(owner, devices, labels)
         for each in reversed(self._offered):
             if (each.offer.owner, each.offer.name) != (owner, name):
                 continue
@@ -206,6 +220,16 @@ class Deliveries:
             if is_chosen_alike or (sites and all(map(each.is_for, sites, sites.values()))):
                 return each.offer
         return None
+
+    def _chosen_sites(self, owner: str, devices: str, labels: list[str]) -> dict[str, CheckIn]:
+        """Return the last check-in of each site that fits these keys of `fleet`, and works for the user."""
+        members = self._schedule.members
+        return {
+            site: members[site].told
+            for site in match_actors([each for each in members if each != HUB], devices)
+            if set(labels) <= set(members[site].told.labels)
+            and owner in (members[site].told.works_for or [owner])
+        }
 
     def find(self, owner: str, number: int) -> Delivery | None:
         """Return the offered model of a user's run, or None if the hub does not offer it."""

@@ -18,6 +18,9 @@ from roleml.runs.reading.scores import Scores
 from roleml.runs.result_lines import format_number
 from roleml.shared.collections.nested import value_at
 
+#: the scores that every sound model has as finite numbers, if it has them at all
+_ERRORS = ("loss", "mae", "rmse")
+
 
 def reason_to_hold_back(ticket: Ticket, results: Path) -> str:
     """Return why the model in the folder `results` must not be delivered, or an empty text.
@@ -47,13 +50,22 @@ def _unmet_conditions(gate: Gate, in_use: ComparedModel | None, result: object) 
     tested = scores.headline
     paired = PairedScores.of(result)
     reasons = list(_missed_limits(gate, tested))
-    if gate.not_worse and caveats_against_totals(tested):
-        reasons.append(f"it is clearly worse than {_describe_baseline(tested)}")
+    if gate.not_worse:
+        reasons += _objections_of_baseline(tested)
     if in_use is not None:
         reasons += _objections_of_comparison(in_use, paired)
     yield from reasons
     if reasons and paired is not None:
         yield f"it has {paired}"
+
+
+def _objections_of_baseline(tested: Scores) -> Iterator[str]:
+    errors = {name: score.value for name, score in tested.main.items() if name in _ERRORS}
+    undefined = next((name for name, value in errors.items() if not math.isfinite(value)), None)
+    if undefined is not None:
+        yield f"its {undefined} is {errors[undefined]}, so it cannot be compared with the baseline"
+    elif caveats_against_totals(tested):
+        yield f"it is clearly worse than {_describe_baseline(tested)}"
 
 
 def _objections_of_comparison(in_use: ComparedModel, paired: PairedScores | None) -> Iterator[str]:

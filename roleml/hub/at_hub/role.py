@@ -205,6 +205,7 @@ class Hub(Role, Runnable):
                     if ticket.fleet.deliver_as:
                         ticket.held_back = reason_to_hold_back(ticket, self._runs / str(ticket.number))
                         self._deliveries.hold_back_if_overruled(ticket)
+                        self._deliveries.hold_back_if_uncompared(ticket, self._histories)
                 if has_news:
                     self._submissions = {
                         each.digest: self._submissions[each.digest] for each in schedule.open

@@ -97,6 +97,7 @@ class Nights:
             study = self.submission.study
             description = {**study.predictor, "short_form": study.short, **forged}
             (results / "predictor.json").write_text(json.dumps(description))
+            (results / "outcome.json").write_text(json.dumps({"result": {"clients.test_accuracy": 0.9}}))
         (run,) = place.check_in(place.hub.roles["machine"]).runs
         place.check_in(place.hub.roles["machine"], parts={run.token: Activity("finished")})
         wait_until(
@@ -520,6 +521,23 @@ def test_the_model_in_use_is_the_submitters_own_for_those_sites_and_follows_a_ro
     assert [in_use(place.alice, devices=each) for each in (".*", "north")] == [1, 1]
     checksum = hashlib.sha256((trained / "model.npz").read_bytes()).hexdigest()
     assert place.alice.get_model_in_use("wear", ".*", []).checksum == checksum
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_not_worse_replaces_no_model_that_it_has_not_compared(study, place, is_deleted):
+    study.join("west")
+    study.train(devices=".*" if is_deleted else "north", deliver_if="not-worse")
+    if is_deleted:
+        study.shows(1, "stored on 1 of 2")
+        place.check_in(place.hub.roles["machine"])
+        place.carol.delete_run(1)
+    assert in_use(place.alice) is None
+    study.train(deliver_if="not-worse")
+    site = "west" if is_deleted else "north"
+    assert f"held back: it cannot be compared with the model of {site}, from run 1" in study.delivery(2)
+    study.shows(study.train(deliver_as="heat", deliver_if="not-worse"), "stored on 1 of 2")
+    place.alice.deliver_run(2)
+    study.uses("west", 2)
 
 
 def test_a_rollback_reaches_sites_that_have_the_model_that_are_off_and_that_are_new(study, place):
