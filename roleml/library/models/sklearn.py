@@ -110,7 +110,7 @@ class MLPClassifierModel:
         self.__seed = seed % 2**32
         outputs = 1 if task == "classification" and n_classes == 2 else n_classes
         weights, biases = initial_weights([n_features, *hidden, outputs], self.__seed)
-        self.__network = Perceptron(weights, biases, lr, momentum, l2)
+        self._estimator = Perceptron(weights, biases, lr, momentum, l2)
         if task != "regression" and (relative or bottleneck):
             raise option_error("relative" if relative else "bottleneck", "is for a regression; remove it")
         if relative:
@@ -123,29 +123,30 @@ class MLPClassifierModel:
         self._velocities: list[Array] | None = None
 
     @property
+    def __network(self) -> Any:
+        """The `Perceptron`, or the estimator in its place. It has the same key as in pickles."""
+        return vars(self)["_estimator"]
+
+    @property
     def _estimator(self) -> Any:
         """The scikit-learn estimator with this model's weights and settings. Changes to it take effect."""
         if isinstance(self.__network, Perceptron):
             n_classes = self.n_classes if self.__task == "classification" else None
-            self.__network = as_estimator(self.__network, n_classes, self.__seed)
+            self._estimator = as_estimator(self.__network, n_classes, self.__seed)
         return self.__network
 
     @_estimator.setter
     def _estimator(self, estimator: Any) -> None:
-        self.__network = estimator
+        vars(self)["_estimator"] = estimator
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the attributes for a pickle, which has the estimator, as every release expects."""
-        state = dict(vars(self))
-        if state.pop("_MLPClassifierModel__network", None) is not None:
-            state["_estimator"] = self._estimator
-        return state
+        return {**vars(self), "_estimator": self._estimator}
 
     def __setstate__(self, state: Mapping[str, Any]) -> None:
         """Restore a pickled model. Older pickles have the SGD momentum in scikit-learn's optimiser."""
         optimizer = getattr(state["_estimator"], "_optimizer", None)
         vars(self).update({"_velocities": getattr(optimizer, "velocities", None), **state})
-        self.__network = vars(self).pop("_estimator")
 
     def get_params(self) -> dict[str, Array]:
         """Return copies of all weights and biases."""

@@ -295,6 +295,24 @@ def test_the_estimator_has_the_models_weights_predictions_and_settings(classes):
     np.testing.assert_equal(model.get_params(), before)
 
 
+class WithOwnGetState(MLPClassifierModel):
+    def __getstate__(self):
+        return vars(self).copy()
+
+
+class WithOwnSetState(MLPClassifierModel):
+    def __setstate__(self, state):
+        vars(self).update(state)
+
+
+@pytest.mark.parametrize("cls", [WithOwnGetState, WithOwnSetState])
+def test_a_subclass_may_pickle_its_attributes_itself(cls):
+    model = cls(5, 3, hidden=(4,))
+    restored = pickle.loads(pickle.dumps(model))
+    assert restored.train(batches()) == model.train(batches())
+    np.testing.assert_equal(restored.get_params(), model.get_params())
+
+
 def test_a_pickle_has_the_estimator_that_released_versions_expect():
     state = small().__getstate__()
     assert type(state["_estimator"]) is MLPClassifier
