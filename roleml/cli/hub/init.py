@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -84,7 +85,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _split_names(text: str) -> list[str]:
     """Return the names in a flag's value, or in the file of a value such as `@names.txt`."""
     if text.startswith("@"):
-        file = Path(text[1:])
+        file = Path(os.path.expanduser(text[1:]))  # a shell leaves the ~ after an @
         try:
             text = re.sub("#.*", "", read_text(file))
         except (OSError, ValueError) as error:

@@ -22,6 +22,7 @@ from roleml.cli.hub.revocations import (
 from roleml.cli.hub.study_broker import StudyBroker, default_authority, find_broker, own_vhost
 from roleml.hosting.foreground import describe
 from roleml.hub.at_hub.invitations import (
+    OF_SIGNING_KEYS,
     SUFFIX,
     changed_login_keys,
     invite_device,
@@ -71,7 +72,7 @@ def update_study(arguments: argparse.Namespace) -> None:
         _require_broker_of_study(broker, hub_url, vhost)
     named = {*arguments.devices, *arguments.users, *arguments.admins, *members.rotated}
     # A change of some sites reads no other invitation, unless the study moves or loses a user.
-    loses_user = any(is_person(before, name) for name in members.removed)
+    loses_user = not set(members.removed) <= set(before.devices or ())  # she may be missing from the file
     may_concern_all = loses_user or not (named or members.removed) or _may_move(before, broker)
     holders = [name for name in members.names if may_concern_all or name in named] + members.removed
     require_known_invitations(folder, holders)
@@ -160,7 +161,7 @@ def update_study(arguments: argparse.Namespace) -> None:
 def _check_key_rule(file: Path | None, rules: dict[str, Any], changes: dict[str, Any]) -> None:
     """Raise CommandError if the `changes` in a file need signing keys, which the study's `rules` exclude."""
     if not merge_rules(rules, changes).get("verify_keys", True):
-        for key in filter(changes.get, ("sites", "accept_keys")):
+        for key in filter(changes.get, OF_SIGNING_KEYS):
             raise CommandError(
                 f"{file} has {key!r}, but the study's rules have 'verify_keys: false'; remove it, or add "
                 "'verify_keys: true'"

@@ -30,6 +30,8 @@ SUFFIX = ".invitation"
 _LOGIN_KEYS = ("broker", "password", "authority")
 #: the keys that differ from one invitation to the next, or that come from the broker
 OF_LOGIN = ("name", "folder", *_LOGIN_KEYS)
+#: the rules that `verify_keys: false` excludes
+OF_SIGNING_KEYS = ("sites", "accept_keys")
 #: libyaml writes a long list of names faster.
 _DUMPER = yaml.CSafeDumper if yaml.__with_libyaml__ else yaml.SafeDumper
 
@@ -105,15 +107,10 @@ def _key_changes(file: Path, changes: Mapping[str, Any], sites: list[str]) -> di
         return {}
     before = load_yaml(file, edit=without_names) or {}
     if not changes["verify_keys"]:
-        return without_signing_keys(before)
+        return dict.fromkeys(key for key in OF_SIGNING_KEYS if key in before)
     if before.get("verify_keys") is False and "sites" not in changes:
         return {"sites": sites}
     return {}
-
-
-def without_signing_keys(rules: Mapping[str, Any]) -> dict[str, None]:
-    """Return the changes that clear those of a site's rules which `verify_keys: false` excludes."""
-    return dict.fromkeys(key for key in ("sites", "accept_keys") if key in rules)
 
 
 def invite_user(folder: Path, name: str, login: Mapping[str, str], pages: str | None) -> Path:
@@ -132,10 +129,13 @@ def write_hub_file(file: Path, values: Mapping[str, Any]) -> None:
     update_private_file(file, values, head=_OF_HUB)
 
 
-def update_private_file(file: Path, values: Mapping[str, Any], head: str = "") -> Path:
+def update_private_file(
+    file: Path, values: Mapping[str, Any], head: str = "", *, without: Iterable[str] = ()
+) -> Path:
     """Set top-level keys of a YAML file, and keep its other keys and comments. A new file begins with `head`.
 
-    A `broker` without an `authority` removes the file's authority, which would refuse that broker.
+    The keys in `without` are removed unless they get a value. A `broker` without an `authority` removes the
+    file's authority, which would refuse that broker.
     """
     lists = NameLists()
     text = lists.set_aside(read_text(file).encode()).decode() if file.exists() else head
@@ -150,7 +150,7 @@ def update_private_file(file: Path, values: Mapping[str, Any], head: str = "") -
     if isinstance(root, yaml.MappingNode) and root.flow_style:  # a file of the form {...}
         text = _yaml_entries(yaml.safe_load(text))
         root = yaml.compose(text)
-    entries = {key: _yaml_entry(key, value) for key, value in values.items()}
+    entries = dict.fromkeys(without, "") | {key: _yaml_entry(key, value) for key, value in values.items()}
     if "broker" in entries:
         entries.setdefault("authority", "")
     for name, node in reversed(root.value if root else ()):  # from the end, so that the marks stay valid

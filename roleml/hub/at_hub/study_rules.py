@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from roleml.hub.at_hub.invitations import OF_LOGIN, update_private_file, without_signing_keys
+from roleml.hub.at_hub.invitations import OF_LOGIN, OF_SIGNING_KEYS, update_private_file
 from roleml.hub.site_rules.settings import read_device_keys
 from roleml.shared.usage import CommandError
 
@@ -29,7 +29,7 @@ def stored_rules(folder: Path) -> dict[str, Any] | None:
 
 
 def store_rules(folder: Path, rules: Mapping[str, Any]) -> None:
-    update_private_file(folder / RULES_FILE, rules, head=_HEAD)
+    update_private_file(folder / RULES_FILE, rules, head=_HEAD, without=OF_SIGNING_KEYS)
 
 
 def merge_rules(rules: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
@@ -37,6 +37,8 @@ def merge_rules(rules: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[st
     merged = {**rules, **changes}
     if rules.get("environment") and changes.get("environment"):
         merged["environment"] = {**rules["environment"], **changes["environment"]}
-    if changes.get("verify_keys") is False:
-        merged |= without_signing_keys(merged)
+    if (
+        changes.get("verify_keys") is False
+    ):  # after a return, `sites: null` would leave new sites without keys
+        return {key: rule for key, rule in merged.items() if key not in OF_SIGNING_KEYS}
     return merged

@@ -18,6 +18,7 @@ from roleml.cli.hub import study_broker
 from roleml.cli.main import main
 from roleml.core.context import RoleInstanceID
 from roleml.hub.at_hub import key_directory
+from roleml.hub.at_hub.invitations import update_private_file
 from roleml.hub.at_hub.known_sites import KnownSites
 from roleml.hub.at_hub.role import Hub
 from roleml.hub.at_hub.site_pool import SitePool
@@ -252,8 +253,9 @@ def test_a_fleet_with_the_rule_has_no_list_of_names_and_needs_no_consent(users, 
     assert "the study's rules have 'verify_keys: false'" in " ".join(capsys.readouterr().err.split())
 
 
-def test_a_fleet_changes_over_and_back(users, capsys):
-    invite_many("min_count: 7")
+@pytest.mark.parametrize("sites", ["", "sites: null", "sites: [sensor001, sensor002]"])
+def test_a_fleet_changes_over_and_back(users, capsys, sites):
+    invite_many(f"min_count: 7\n{sites}")
     assert init("--sites", "@names.txt", rules="verify_keys: false") == 0
     assert "add 'verify_keys: false' to your invitation, and remove 'sites'" in capsys.readouterr().out
     settings = read_settings(DeviceSettings, Path("study/on.invitation"))
@@ -296,6 +298,13 @@ def test_a_change_parses_no_list_for_each_site(users, monkeypatch, words, read):
     assert "sensor100" not in [token.value for token in scanned if token.start_mark.column > 10]
     kept = invitation("sensor001")
     assert (kept["sites"], "bob" in kept["trusts"]) == (MANY, words != "--remove bob")
+
+
+def test_removing_a_user_who_has_left_the_hubs_file_ends_the_trust_in_her(users):
+    assert init("--sites", "north", "--users", "alice,bob", rules=f"trusts: {{bob: '{'cd' * 32}'}}") == 0
+    update_private_file(Path("study/hub.yaml"), {"users": ["alice"]})
+    assert init("--remove", "bob") == 0
+    assert invitation("north")["trusts"] == {}
 
 
 @pytest.mark.parametrize(("content", "error"), [(None, "cannot read the names"), ("# none", "has no names")])
