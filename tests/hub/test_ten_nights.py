@@ -168,18 +168,19 @@ class Fleet(World):
     def end_night(self) -> tuple[int, Path]:
         """Wait for the job of cron. Return its exit code, and the hub's folder of the night's run."""
         code = self.programs["cron"].wait()
-        print(self.log("cron"))  # pytest shows all nights after a failure
         return code, max((self.hub_folder / "runs").iterdir(), key=lambda folder: int(folder.name))
 
     def kill_hub_during_comparison(self) -> None:
         """Kill the hub once a first group of devices has compared the models, and start it again."""
-        while not (files := list(self.hub_folder.glob("parts/*/**/sampled-test.json"))):
+        pattern = "parts/*/**/sampled-test.json"
+        earlier = set(self.hub_folder.glob(pattern))
+        while not (files := set(self.hub_folder.glob(pattern)) - earlier):
             assert self.programs["cron"].poll() is None, self.log("cron")
             time.sleep(0.02)
         for pid in self.processes("hub"):
             self.kill("hub", pid)
         self.end("hub")
-        assert 0 < len(json.loads(files[0].read_text("utf-8"))["clients"]) < len(NAMES)
+        assert 0 < len(json.loads(files.pop().read_text("utf-8"))["clients"]) < len(NAMES)
         self.start_all("hub")
 
     def models_of(self, name: str) -> Path:
@@ -212,9 +213,7 @@ class Fleet(World):
         return np.array([row["prediction"] for row in csv.DictReader(output.getvalue().splitlines())])
 
     def needing_attention(self) -> set[str]:
-        text = self.run(*guide_command("--attention"))
-        print(text)
-        return set(re.findall(r"sensor\d+", text))
+        return set(re.findall(r"sensor\d+", self.run(*guide_command("--attention"))))
 
 
 @pytest.fixture
@@ -260,21 +259,20 @@ def test_a_fleet_passes_ten_nights_without_a_person(fleet: Fleet) -> None:
         code, run = fleet.end_night()
 
         if night == RUINOUS_NIGHT:
-            assert code == HELD_BACK
+            assert code == HELD_BACK, fleet.log("cron")
             assert "it is worse than the model in use" in " ".join(fleet.log("cron").split())
             assert plain_hits(run, fleet.new_readings).mean() < accuracies[0]
             ruinous = run
         elif night <= NIGHT_OF_KILL:
-            assert code == 0
+            assert code == 0, fleet.log("cron")
         else:  # the draws are random, so an ordinary night may be a little worse
-            assert code in (0, HELD_BACK)
+            assert code in (0, HELD_BACK), fleet.log("cron")
         if night == NIGHT_OF_KILL:
             check_comparison(run, delivered[-1], night)
         if code == 0:
             delivered.append(run)
         assert fleet.online() == [name for name in NAMES if name != TRAVELLING or night not in NIGHTS_AWAY]
         accuracies.append(fleet.morning_accuracy(delivered[-1]))
-        print(f"night {night}: run {run.name} exits with {code}; the accuracy is {accuracies[-1]:.3f}")
 
     assert len(delivered) >= 6
     assert 0.7 < accuracies[0] < accuracies[-1]
