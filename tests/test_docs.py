@@ -263,7 +263,9 @@ def commands_of(page: Path) -> list[list[str]]:
     return [shlex.split(re.sub(r" [<>] .*", "", part)) for part in parts]
 
 
-def test_every_command_in_the_manual_is_valid() -> None:
+def test_every_command_in_the_manual_is_valid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("devices.txt").write_text("sensor001", encoding="utf-8")  # the parser reads `--sites @devices.txt`
     targets = re.findall(r"^([a-z-]+):.*##", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE)
     extras = tomllib_extras()
     root_parser = parser()
