@@ -10,10 +10,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-from roleml.library.secure import UNVERIFIED_KEYS_LIMIT
 from roleml.shared.units import some_of
 
 _MOST_NAMES = 10
+#: The protection that `verify_keys: false` gives up. It goes with each mention of that rule.
+UNVERIFIED_KEYS_LIMIT = (
+    "Whoever controls the hub or the broker, or runs signed code at the hub, can then read each site's "
+    "updates, and a stolen invitation takes over its name without anybody's consent"
+)
 
 
 class CaveatKind(str, Enum):

@@ -34,7 +34,7 @@ from roleml.hub.at_hub.study_rules import RULES_FILE, merge_rules, read_rules_fi
 from roleml.hub.at_hub.unused_passwords import UnusedPasswords
 from roleml.hub.common.messages import HUB
 from roleml.hub.site_rules.settings import HubSettings, read_settings
-from roleml.library.secure import UNVERIFIED_KEYS_LIMIT
+from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT
 from roleml.messaging.rabbitmq.admin.passwords import read_passwords
 from roleml.messaging.rabbitmq.admin.tls import certificate_ends, key_usage_warning
 from roleml.messaging.rabbitmq.url import BrokerURL

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from roleml.library.secure import UNVERIFIED_KEYS_LIMIT
+from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT
 
 #: the remark after each fact that the site cannot verify
 HUBS_WORD = "(on the hub's word)"

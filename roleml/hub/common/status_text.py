@@ -9,9 +9,9 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
 from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView, SiteFailure, SiteModel
+from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.transfers import transfer_lines
-from roleml.library.secure import UNVERIFIED_KEYS_LIMIT
 from roleml.shared.printable import printable
 from roleml.shared.units import counted, some_of
 

@@ -20,7 +20,8 @@ from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.hub.common.signatures import require_cryptography
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
-from roleml.library.secure import KEYS, UNVERIFIED_KEYS_LIMIT
+from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT
+from roleml.library.secure import KEYS
 from roleml.shared.files_in_use import delete_file
 from roleml.shared.private_files import warn_if_exposed_on_windows
 from roleml.shared.replacing import replace_text

@@ -40,7 +40,8 @@ from roleml.hub.site_rules.rules import (
     Sandbox,
     read_rules,
 )
-from roleml.library.secure import KEYS, UNVERIFIED_KEYS_LIMIT
+from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT
+from roleml.library.secure import KEYS
 from roleml.messaging.rabbitmq.proxy import Proxy
 from roleml.runs.settings import settings as values_in
 from roleml.shared import spool

@@ -20,10 +20,5 @@ from __future__ import annotations
 
 KEYS = "ROLEML_KEYS"
 """The environment variable with the folder of signing keys. An option could come through the broker."""
-UNVERIFIED_KEYS_LIMIT = (
-    "Whoever controls the hub or the broker, or runs signed code at the hub, can then read each site's "
-    "updates, and a stolen invitation takes over its name without anybody's consent"
-)
-"""The protection that `verify_keys: false` gives up. It goes with each mention of that rule."""
 THRESHOLD = "ROLEML_THRESHOLD"
 """The environment variable with the least threshold of the sums in which this machine takes part."""
