@@ -206,7 +206,11 @@ def test_a_ruinous_model_is_held_back_with_both_scores_and_its_own_exit_code(nig
     [
         ({**STATE, "classes": ["worn", "fine"]}, {"classes": None, "columns": ["shake"]}),
         ({**STATE, "window": 3, "valid": {"shake": [10, 25]}}, {"window": None, "valid": None}),
-        ({**STATE, "target": "heat", "columns": ["shake"], "window": 8, "horizon": 2}, {"window": 3}),
+        pytest.param(
+            {**STATE, "target": "heat", "columns": ["shake"], "window": 8, "horizon": 2},
+            {"window": 3},
+            marks=pytest.mark.long,
+        ),
         ({**STATE, "target": False, "window": 4, "anomalies": "fault"}, {"rounds": 1, "epochs": 1}),
         pytest.param(STATE, {"window": 5, "architecture": "hierarchy"}, marks=pytest.mark.long),
         pytest.param(LIFE, {"data": "south.csv", "architecture": "async"}, marks=pytest.mark.long),
