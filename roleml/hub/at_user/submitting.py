@@ -422,7 +422,7 @@ def _submission_unless_no_sample(draft: Draft) -> Submission | None:
 
 
 def _note_on_draws(draft: Draft) -> str:
-    """Return how to repeat a run's draws of sites, or how to vary those of a run that delivers, or ""."""
+    """Return how to repeat a run's draws of sites, or how to vary them if the run delivers, or ""."""
     fleet = draft.fleet
     if fleet.draw_seed is not None:
         return f"'draw_seed: {fleet.draw_seed}' in 'fleet' repeats this run's draws of sites"
