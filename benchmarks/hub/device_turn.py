@@ -120,7 +120,7 @@ def write_files() -> None:
 
 
 def measure(other: Path, turns: int) -> list[Row]:
-    """Return the median costs of this checkout as shares of those of the other one."""
+    """Return the median costs of this checkout divided by the other one's."""
     write_files()
     port = free_port()
     Fleet("", ROOT, "").roleml("broker", "up", "--management", "--port", port, "--folder", "node")

@@ -1,4 +1,4 @@
-"""The costs of a large fleet with `verify_keys: false`, against those of a tenth of it (Linux).
+"""The costs of a large fleet with `verify_keys: false`, against a fleet of a tenth of its size (Linux).
 
     python -m benchmarks.hub.large_fleet [--invited N] [--connected N] [--json FILE]
 
