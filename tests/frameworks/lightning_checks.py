@@ -213,6 +213,11 @@ def test_accumulation_does_not_divide_the_reported_loss() -> None:
     assert losses[1] == pytest.approx(losses[0])
 
 
+def test_accumulation_counts_as_an_option_that_an_algorithms_own_steps_would_ignore() -> None:
+    model = LightningModel(module=mine.Usual(), shape=[4], outputs=3, accumulate=4)
+    assert model.loop_options == ["accumulate"]
+
+
 def test_accumulation_is_refused_with_manual_optimisation() -> None:
     with pytest.raises(ValueError, match="'accumulate' has no effect with manual"):
         train_in_order(mine.TwoOptimizers, accumulate=2)

@@ -78,6 +78,7 @@ def test_step_options_follow_the_recipe_also_after_a_resume(folder: Path, precis
     plain = PretrainedModel(**options)
     options |= {"precision": precision, "accumulate": 2, "max_grad_norm": 0.1}
     model = PretrainedModel(**options)
+    assert (plain.loop_options, set(model.loop_options)) == ([], {"precision", "accumulate", "max_grad_norm"})
     tokenizer = transformers.AutoTokenizer.from_pretrained(folder / "texts")
     scaler = torch.GradScaler("cpu", enabled=precision == "fp16")
     for _ in range(4):

@@ -207,6 +207,11 @@ class PretrainedModel(SimpleTorchModel):
                     mean.add(loss, labels)
         return mean.metrics()
 
+    @property
+    def loop_options(self) -> list[str]:
+        """The options that only `train` applies, so that an algorithm's own steps would ignore them."""
+        return self.__step_options.used
+
     def count_step_batches(self) -> int:
         """Return the number of batches for one step of the optimiser."""
         return self.__step_options.batches_per_step

@@ -471,6 +471,11 @@ class LightningModel(ModuleModel):
         """Return the gradient scaler, if there is one. `state_dict` adds the state of Lightning itself."""
         return self._step_options.saved_parts()
 
+    @property
+    def loop_options(self) -> list[str]:
+        """The options that only Lightning's loop applies, so an algorithm's own steps would ignore them."""
+        return self._step_options.used
+
     def count_step_batches(self) -> int:
         """Return the number of batches for one step of the optimiser."""
         return self._step_options.batches_per_step
