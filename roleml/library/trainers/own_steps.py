@@ -172,6 +172,12 @@ class OwnSteps:
 
     def _measure(self) -> Generator[Any, None, None]:
         """Yield all training batches, and leave the count of epochs and the place of `local_steps` alone."""
+        if hasattr(self._data, "next_batches") and split_steps(self._options)[0] is not None:
+            raise option_error(
+                "local_steps",
+                "keeps a place in a stream, which this algorithm's pass over all samples would lose; "
+                "remove it, or use a dataset with an index",
+            )
         self._measurements += 1
         self._seed(f"{self._trainer.epoch}/measurement {self._measurements}")
         yield from self._read(self._data, "testing")

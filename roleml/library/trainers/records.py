@@ -14,6 +14,7 @@ from roleml.core.logs import warn_once
 from roleml.library.declarations import declared
 from roleml.library.floors import spend
 from roleml.library.models.torch.hooks import count_forward_hooks
+from roleml.library.models.torch.loss_terms import expects_term
 from roleml.library.models.turns import on_device
 from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
@@ -42,6 +43,8 @@ class RecordTrainer(EpochTrainer):
     _can_be_stacked = False
     #: the number of forward hooks that the model had before the algorithm got it
     __hooks_of_model = math.inf
+    #: True if the last training found further hooks, which must not count as the model's in the next round
+    __has_added_hooks = False
 
     def __init__(
         self,
@@ -92,7 +95,13 @@ class RecordTrainer(EpochTrainer):
 
     def _accept_steps(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
         super()._accept_steps(caller, steps)
-        self.__hooks_of_model = count_forward_hooks(getattr(self.model(), "module", None))
+        if not self.__has_added_hooks:
+            self.__hooks_of_model = self.__count_hooks()
+
+    def __count_hooks(self) -> int:
+        """Return the number of hooks that see records: those of the module, and those of the loss."""
+        model = self.model()
+        return count_forward_hooks(getattr(model, "module", None), getattr(model, "criterion", None))
 
     def _take_part(self, request: Request) -> dict[str, Any]:
         answer = super()._take_part(request)
@@ -114,7 +123,8 @@ class RecordTrainer(EpochTrainer):
         model = self.model()
         batches = self.dataset()
         check_model(model)
-        if count_forward_hooks(model.module) > self.__hooks_of_model:
+        self.__has_added_hooks = self.__count_hooks() > self.__hooks_of_model
+        if self.__has_added_hooks or expects_term(model.optimizer):
             self._require_visible_batches()
         if not (hasattr(batches, "dataset") and getattr(batches, "batch_size", None)):
             raise TypeError(

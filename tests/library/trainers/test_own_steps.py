@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import itertools
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,8 @@ import pytest
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
-from torch.utils.data import DataLoader, TensorDataset
+from torch.nn.modules.module import register_module_forward_hook
+from torch.utils.data import DataLoader, IterableDataset, TensorDataset
 
 import roleml.essentials as rml
 from roleml import federated
@@ -153,6 +155,20 @@ def test_a_cancelled_task_gets_no_further_batch(run: Run, monkeypatch: pytest.Mo
     assert len(seen) == 1
 
 
+class EndlessRows(IterableDataset[Any]):
+    def __iter__(self) -> Any:
+        return itertools.cycle(zip(X, Y, strict=True))
+
+
+def test_a_measurement_of_an_endless_stream_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    def script(local: LocalTraining) -> None:
+        next(local.batches(measuring=True))
+
+    monkeypatch.setattr(Scripted, "script", script, raising=False)
+    with pytest.raises(rml.HandlerError, match="'local_steps' keeps a place in a stream"):
+        federated.train(network(), [EndlessRows()], test=ROWS, rounds=1, local_steps=2, algorithm=Scripted)
+
+
 def test_two_passes_at_a_time_are_an_error(run: Run) -> None:
     with pytest.raises(rml.HandlerError, match="read one pass at a time"):
         run(lambda local: list(zip(local.batches(), local.batches(), strict=True)))
@@ -250,9 +266,9 @@ def test_a_batch_term_without_effect_is_an_error(run: Run, term: Any, options: A
         run(lambda local: local.train(batch_term=term), own=model(**options))
 
 
-def with_hook(local: LocalTraining, see: Callable[..., None], kind: str) -> None:
-    with getattr(local.model.module[0], kind)(see):
-        local.train(loss_term=lambda _: 0, keep_graph=True)
+def with_hook(local: LocalTraining, handle: Any) -> None:
+    with handle:
+        local.train()
 
 
 @pytest.mark.check
@@ -262,10 +278,13 @@ def with_hook(local: LocalTraining, see: Callable[..., None], kind: str) -> None
         lambda local, see: see(next(local.batches())),
         lambda local, see: see(next(local.batches(measuring=True))),
         lambda local, see: local.train(batch_term=see),
-        lambda local, see: with_hook(local, see, "register_forward_hook"),
-        lambda local, see: with_hook(local, see, "register_forward_pre_hook"),
+        lambda local, see: local.train(loss_term=see, keep_graph=True),
+        lambda local, see: with_hook(local, local.model.module[0].register_forward_hook(see)),
+        lambda local, see: with_hook(local, local.model.module[0].register_forward_pre_hook(see)),
+        lambda local, see: with_hook(local, local.model.criterion.register_forward_hook(see)),
+        lambda local, see: with_hook(local, register_module_forward_hook(see)),
     ],
-    ids=["batches", "measuring", "batch_term", "outputs of a layer", "inputs of a layer"],
+    ids=["batches", "measuring", "batch_term", "keep_graph", "outputs", "inputs", "loss", "global hook"],
 )
 def test_record_level_dp_raises_before_an_algorithm_sees_anything(run: Run, script: Any) -> None:
     seen = []
@@ -274,6 +293,29 @@ def test_record_level_dp_raises_before_an_algorithm_sees_anything(run: Run, scri
         run(lambda local: script(local, lambda *values: seen.append(values)), role)
     assert not seen
     assert role.accountant.epsilon == 0
+
+
+@pytest.mark.check
+def test_record_level_dp_also_rejects_a_hook_that_a_rejected_round_has_left(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen: list[Any] = []
+    handles: list[Any] = []
+
+    def script(local: LocalTraining) -> None:
+        if not handles:
+            handles.append(local.model.module.register_forward_hook(lambda *values: seen.append(values)))
+        local.train()
+
+    monkeypatch.setattr(Scripted, "script", script, raising=False)
+    role = RecordTrainer(1, epochs=1, algorithms=[Scripted])
+    client = start(role, model=model(), dataset=DataLoader(ROWS, 4))
+    for _ in range(2):
+        with pytest.raises(rml.CallerError, match="gets neither batches nor the outputs"):
+            client.ask("train2", algorithm=SCRIPTED)
+    handles[0].remove()
+    assert client.ask("train2", algorithm=SCRIPTED)["epsilon_of_records"] > 0
+    assert not seen
 
 
 def test_record_level_dp_allows_the_models_own_hooks(run: Run) -> None:

@@ -5,16 +5,20 @@ Torch's public interface reveals existing hooks only through the handle of a new
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Sized
 from typing import Any, cast
 
 import torch
 from torch import nn
+from torch.nn.modules.module import register_module_forward_hook, register_module_forward_pre_hook
 from torch.optim import Optimizer
 from torch.utils.hooks import RemovableHandle
 
 #: If torch does not tell the hooks, there may be some.
 _UNKNOWN = (None,)
+#: keeps a thread from counting the dummy hook of another one
+_counting = threading.Lock()
 
 
 def hooks_at(register: Callable[[Any], RemovableHandle]) -> Sized:
@@ -37,6 +41,9 @@ def hooks_at(register: Callable[[Any], RemovableHandle]) -> Sized:
     return cast("Sized", hooks)
 
 
+_GLOBAL_FORWARD_HOOKS = hooks_at(register_module_forward_pre_hook), hooks_at(register_module_forward_hook)
+
+
 def step_hooks(optimizer: Optimizer) -> tuple[Sized, ...]:
     """Return two live collections: an optimiser's pre-step hooks, and its post-step hooks."""
     return hooks_at(optimizer.register_step_pre_hook), hooks_at(optimizer.register_step_post_hook)
@@ -52,13 +59,17 @@ def tensor_hooks(tensor: torch.Tensor) -> tuple[Sized, ...]:
     return hooks_at(tensor.register_hook), hooks_at(tensor.register_post_accumulate_grad_hook)
 
 
-def count_forward_hooks(module: object) -> int:
-    """Return the number of hooks that get the inputs or outputs of a module's layers. A non-module has 0."""
-    layers = module.modules() if isinstance(module, nn.Module) else ()
-    return sum(
-        len(hooks_at(layer.register_forward_pre_hook)) + len(hooks_at(layer.register_forward_hook))
-        for layer in layers
-    )
+def count_forward_hooks(*modules: object) -> int:
+    """Return the number of hooks that get inputs or outputs of the modules' layers, including global hooks.
+
+    Other objects than torch modules are ignored.
+    """
+    registers: list[Callable[[Any], RemovableHandle]] = []
+    for module in modules:
+        for layer in module.modules() if isinstance(module, nn.Module) else ():
+            registers += [layer.register_forward_pre_hook, layer.register_forward_hook]
+    with _counting:
+        return sum(map(len, (*_GLOBAL_FORWARD_HOOKS, *map(hooks_at, registers))))
 
 
 def layer_has_hooks(layer: nn.Module) -> bool:
