@@ -99,7 +99,7 @@ class RecordTrainer(EpochTrainer):
             self.__hooks_of_model = self.__count_hooks()
 
     def __count_hooks(self) -> int:
-        """Return the number of hooks that see records: those of the module, and those of the loss."""
+        """Return the number of hooks on the module and the loss, which all see records."""
         model = self.model()
         return count_forward_hooks(getattr(model, "module", None), getattr(model, "criterion", None))
 
