@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gzip
+import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -109,6 +111,8 @@ def test_a_text_file_is_a_table_if_tabs_or_options_say_so(text: str, options: An
     header=("a\n\n1", "t.csv", {"header": 2}, "that line of t.csv is empty"),
     delimiter=("a", "t.csv", {"delimiter": "ab"}, "write one character"),
     binary=(b"PK\x03\x04", "t.csv", {}, "is not a text file"),
+    tar=(tarfile.TarInfo("a").tobuf(), "t.csv", {}, "not a text file; unpack it"),
+    gnu_tar=(gzip.compress(tarfile.TarInfo("a").tobuf(tarfile.GNU_FORMAT)), "t.tar.gz", {}, "unpack it"),
     gzip=("a", "t.csv.gz", {}, "is damaged"),
     two_long_rows=("a,b\nx,1,2\ny,3,4", "t.csv", {"header": 1}, "line 2 of t.csv has 3 cells"),
     quote=('a,b\n"x\ny",1\n"z"z,2', "t.csv", {}, "line 4 of t.csv has a wrong quote"),

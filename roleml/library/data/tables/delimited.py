@@ -31,10 +31,10 @@ _BYTE_ORDER_MARKS = {
     codecs.BOM_UTF16_BE: "utf-16",
     codecs.BOM_UTF8: "utf-8",
 }
-#: the beginnings of zip, xls, Parquet, Arrow, PNG and HDF5, JPEG, npy, gzip, bzip2, xz, zstd, SQLite and PDF
+#: the headers of zip, xls, Parquet, Arrow, PNG, HDF5, JPEG, npy, gzip, bzip2, xz, zstd, SQLite, PDF and tar
 _BINARY = re.compile(
     rb"PK\x03\x04|\xd0\xcf\x11\xe0|PAR1\x15|ARROW1\0|\x89|\xff\xd8|\x93N|\x1f\x8b|BZh\d1AY|\xfd7z"
-    rb"|\(\xb5/\xfd|SQLite format|%PDF-"
+    rb"|\(\xb5/\xfd|SQLite format|%PDF-|(?s:.{257})ustar(?:  )?\0"
 )
 #: the number of characters that are read at once
 _BLOCK_CHARACTERS = 1 << 21
