@@ -8,9 +8,11 @@ from __future__ import annotations
 import argparse
 import csv
 import math
+import pkgutil
+import re
 import sys
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,6 +22,7 @@ from matplotlib.figure import Figure
 
 import roleml.essentials as rml
 from roleml import federated, runs
+from roleml.library.architectures import Architecture
 
 HERE = Path(__file__).resolve().parent
 TRIALS = 4
@@ -113,9 +116,11 @@ class Study:
         done = [first_run, *(self.train(method, trial, seed) for seed in range(1, self.seeds))]
         if None in done:
             return Row(method.name, trial, {})
-        columns = dict(COLUMNS)
-        if not method.has_shared_model or "test_accuracy" not in first_run.result:
-            del columns["shared accuracy (%)"]
+        # a run can lack a score: secure aggregation hides the worst client, for example
+        measured = {*first_run.result, "total_bytes"}
+        if not method.has_shared_model:
+            measured.discard("test_accuracy")
+        columns = {title: (metric, unit) for title, (metric, unit) in COLUMNS.items() if metric in measured}
         (found,) = runs.compare(done, metrics=[metric for metric, _ in columns.values()]).rows()
         values = {
             title: (factor * found[metric], factor * (found.get(f"{metric} deviation") or 0))
@@ -124,14 +129,20 @@ class Study:
         return Row(method.name, trial, values)
 
     def train(self, method: Method, trial: Mapping[str, Any], seed: int) -> Any:
-        """Return a finished run, or None if it has failed, as by diverging. Its last round is tested."""
+        """Return a finished run, whose last round is tested. Return None if it fails or is rejected.
+
+        Raises:
+            ConfigError: the study's first run is rejected, so stopping loses nothing.
+        """
         name = f"{method.name}, {describe(trial)}, seed {seed}"
         options = {**self.options, **method.options(trial), "seed": seed, "metric": "clients.accuracy"}
         options["validate_every"] = options["rounds"]
         output = self.folder / "runs" / name.replace(", ", "_").replace(" ", "-")
         try:
             run = federated.train(**options, output=output, quiet=True)
-        except rml.HandlerError as error:
+        except (rml.HandlerError, rml.ConfigError) as error:
+            if isinstance(error, rml.ConfigError) and not self.folder.exists():
+                raise
             print(f"{name}: failed: {error}", file=sys.stderr)
             return None
         print(f"{name}: validation accuracy {run.result['clients.val_accuracy']:.3f}", file=sys.stderr)
@@ -195,9 +206,47 @@ def plot(rows: Sequence[Row], file: Path) -> None:
                 panel.axvline(mean, color="grey", linestyle="--", linewidth=1)
         panel.set_xlabel(title)
         panel.grid(axis="y", color="0.92")
+    panels[-1].set_xlim(left=min(0, panels[-1].get_xlim()[0]))
     panels[0].set_yticks(range(len(rows)), [row.name for row in rows])
     panels[0].set_ylim(len(rows) - 0.5, -0.5)
     figure.savefig(file, dpi=110)
+
+
+def read_value(text: str) -> Any:
+    """Read a value as YAML, and a number such as 1e-3 as a float, which PyYAML takes for a string."""
+    try:
+        return with_floats(yaml.safe_load(text))
+    except yaml.YAMLError as error:
+        raise argparse.ArgumentTypeError(f"{text!r} is not valid YAML") from error
+
+
+def with_floats(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: with_floats(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [with_floats(each) for each in value]
+    if isinstance(value, str) and re.fullmatch(r"[-+]?(\d+\.?\d*|\.\d+)[eE][-+]?\d+", value):
+        return float(value)
+    return value
+
+
+def reject_hidden_module(dotted_name: str) -> None:
+    """Reject a name whose file is in the current folder, if Python would import an example instead."""
+    file = Path(f"{dotted_name.partition('.')[0]}.py")
+    if file.exists() and (HERE / file).exists() and not file.samefile(HERE / file):
+        raise argparse.ArgumentTypeError(f"your {file} has the same name as {HERE / file}; rename yours")
+
+
+def kind_of(name: str) -> str:
+    """Return the option of `federated.train` that takes this class or built-in algorithm."""
+    if "." not in name:
+        return "algorithm"
+    reject_hidden_module(name)
+    try:
+        found = pkgutil.resolve_name(":".join(name.rsplit(".", 1)))
+    except (ImportError, AttributeError) as error:
+        raise argparse.ArgumentTypeError(f"cannot import {name}: {error}") from error
+    return "architecture" if isinstance(found, type) and issubclass(found, Architecture) else "algorithm"
 
 
 def setting(text: str) -> tuple[str, Any]:
@@ -205,20 +254,22 @@ def setting(text: str) -> tuple[str, Any]:
     name, equals, value = text.partition("=")
     if not equals:
         raise argparse.ArgumentTypeError(f"{text!r} has no value; write NAME=VALUE")
-    return name, yaml.safe_load(value)
+    if name == "model":
+        reject_hidden_module(value)
+    return name, read_value(value)
 
 
 def own_method(text: str) -> Method:
     """Read `module.Class`, or `module.Class:option=first,second`."""
     dotted_name, _, tuned = text.partition(":")
-    method = Method(dotted_name.rpartition(".")[2], dotted_name)
-    if not tuned:
-        return method
     option, _, listed = tuned.partition("=")
-    values = yaml.safe_load(f"[{listed}]")
-    if len(values) != TRIALS // 2:
+    values = read_value(f"[{listed}]")
+    if tuned and len(values) != TRIALS // 2:
         raise argparse.ArgumentTypeError(f"each method tries two values of its option; write {option}=A,B")
-    return replace(method, tuned=(option, values))
+    name = dotted_name.rpartition(".")[2]
+    if any(name == rival.name for rival in METHODS):
+        name = dotted_name
+    return Method(name, dotted_name, (option, values) if tuned else None, kind_of(dotted_name))
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -230,7 +281,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         type=own_method,
         action="append",
         default=[],
-        help="your algorithm, as module.Class:option=A,B",
+        help="your algorithm or architecture, as module.Class:option=A,B",
     )
     add("--only", nargs="+", choices=names, default=names, metavar="NAME", help=f"of {', '.join(names)}")
     add("--set", type=setting, action="append", default=[], help="an option for all runs, such as rounds=100")
@@ -241,6 +292,8 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     chosen_here = {"lr", "seed", "algorithm", "architecture", "metric", "validate_every", "output", "quiet"}
     for name in sorted(chosen_here & dict(parsed.set).keys()):
         parser.error(f"this command chooses {name!r} for each run; remove it from --set")
+    for name in sorted({"checkpoint", "resume"} & dict(parsed.set).keys()):
+        parser.error(f"the runs cannot share one checkpoint; remove {name!r} from --set")
     if parsed.seeds < 1 or min(parsed.lr) <= 0:
         parser.error("--seeds and --lr must be above 0")
     if "attacks" in parsed.only and FEDAVG.name not in parsed.only:
@@ -251,13 +304,17 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the comparison. Return 1 if a row of the table has failed, and 0 otherwise."""
-    parsed = parse(arguments)
+    """Run the comparison. Return 1 if a row has failed, 2 for wrong options, and 0 otherwise."""
     sys.path += [str(HERE), str(Path.cwd())]  # for these methods, and for the reader's
+    parsed = parse(arguments)
     common = yaml.safe_load((HERE / "training.yaml").read_text(encoding="utf-8"))["federated"]
     study = Study({**common, **dict(parsed.set)}, parsed.seeds, parsed.lr, parsed.output)
     methods = [*parsed.add, *(method for method in METHODS if method.name in parsed.only)]
-    rows = [study.tune(method) for method in methods]
+    try:
+        rows = [study.tune(method) for method in methods]
+    except rml.ConfigError as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 2
     parsed.output.mkdir(parents=True, exist_ok=True)
     plot(rows, parsed.output / "comparison.png")
     if "attacks" in parsed.only:

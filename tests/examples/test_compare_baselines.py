@@ -72,6 +72,46 @@ def test_a_method_that_always_diverges_is_reported_as_failed(capsys: pytest.Capt
     assert "| failed | failed |" in capsys.readouterr().out
 
 
+def test_a_rival_that_rejects_an_option_does_not_cost_the_other_rows(capsys: Any) -> None:
+    secure = ["--set", "updates=secure-sum", "--set", "per_round=3"]
+    assert compare.main(["--only", "FedAvg", "FedProto", "--seeds", "1", *SMALL, *secure]) == 1
+    printed = capsys.readouterr()
+    fedavg, fedproto = (line.split("|")[3:-1] for line in printed.out.splitlines()[2:])
+    assert [bool(cell.strip()) for cell in fedavg] == [True, True, False, True]  # the worst client is hidden
+    assert fedproto == [" failed "] * 4
+    assert "'secure-sum' would not hide" in printed.err
+
+
+def test_a_wrong_option_stops_the_comparison_before_it_writes_anything(capsys: Any) -> None:
+    assert compare.main(["--set", "rouns=3", *SMALL]) == 2
+    assert "did you mean 'rounds'" in capsys.readouterr().err
+    assert not Path("comparison").exists()
+
+
+def test_numbers_may_have_an_exponent() -> None:
+    parsed = compare.parse(["--add", "fedprox:mu=1e-3,1e-2", "--set", "optimizer={options: {eps: 1e-8}}"])
+    assert parsed.add == [compare.Method("fedprox", "fedprox", ("mu", [0.001, 0.01]))]
+    assert parsed.set == [("optimizer", {"options": {"eps": 1e-8}})]
+
+
+def test_an_added_selector_is_passed_as_the_architecture() -> None:
+    method = compare.own_method("examples.baselines.power_of_choice.PowerOfChoice:candidates=2,3")
+    options = method.options(method.trials(0.1, 0.3)[0])
+    assert make_architecture(options["architecture"]).candidates == 2
+
+
+def test_a_copy_of_a_rival_is_not_mistaken_for_the_rival(capsys: Any) -> None:
+    assert compare.own_method("examples.baselines.moon.MOON").name == "examples.baselines.moon.MOON"
+    for file, arguments in {
+        "moon": ["--add", "moon.MOON"],
+        "networks": ["--set", "model=networks.CNN"],
+    }.items():
+        Path(f"{file}.py").touch()
+        with pytest.raises(SystemExit):
+            compare.main(arguments)
+        assert f"your {file}.py has the same name" in capsys.readouterr().err
+
+
 def test_each_method_gets_four_different_trials_that_it_accepts() -> None:
     sys.path.append(str(compare.HERE))
     importlib.invalidate_caches()
@@ -90,6 +130,9 @@ def test_each_method_gets_four_different_trials_that_it_accepts() -> None:
     [
         (["--add", "a.B:mu=1,2,3"], "write mu=A,B"),
         (["--set", "lr=0.1"], "chooses 'lr'"),
+        (["--set", "checkpoint=saved"], "cannot share one checkpoint"),
+        (["--set", "merger={type"], "not valid YAML"),
+        (["--add", "moon.Sun"], "cannot import moon.Sun"),
         (["--only", "attacks"], "add FedAvg"),
         (["--output", "."], "name a new folder"),
     ],
