@@ -206,7 +206,7 @@ def plot(rows: Sequence[Row], file: Path) -> None:
                 panel.axvline(mean, color="grey", linestyle="--", linewidth=1)
         panel.set_xlabel(title)
         panel.grid(axis="y", color="0.92")
-    panels[-1].set_xlim(left=min(0, panels[-1].get_xlim()[0]))
+    panels[-1].axvline(0, color="0.92")  # so the axis of the bytes includes 0
     panels[0].set_yticks(range(len(rows)), [row.name for row in rows])
     panels[0].set_ylim(len(rows) - 0.5, -0.5)
     figure.savefig(file, dpi=110)
