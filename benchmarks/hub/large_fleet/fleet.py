@@ -27,6 +27,8 @@ STUDY = "fleet"
 ALICE = f"{STUDY}/alice.invitation"
 TIMEOUT_S = 1800.0
 REMOVALS = 3
+#: With the default of 8 s, the heartbeats of 2,000 sites would keep more than one of the cores busy.
+HEARTBEAT_S = 60
 #: the share of the connected sites that enrol after the run has begun
 LATE_SHARE = 0.05
 #: With this line in its file, the hub starts no server, so that all sites have judged the run before it does.
@@ -165,10 +167,9 @@ class Fleet(contextlib.ExitStack):
 
     def _init(self, *words: str) -> float:
         management = f"http://{HERE}:{self._node.management_port}"
+        url = f"{self._node.url(vhost=STUDY)}?heartbeat={HEARTBEAT_S}"
         began_s = time.monotonic()
-        self._roleml(
-            "hub", "init", STUDY, "--broker", self._node.url(vhost=STUDY), "--management", management, *words
-        )
+        self._roleml("hub", "init", STUDY, "--broker", url, "--management", management, *words)
         return time.monotonic() - began_s
 
     def _roleml(self, *words: str) -> str:
