@@ -139,7 +139,7 @@ TEXTS = (
 #: file -> its dotted names that need not be public: programs, other files, and the paths of the tutorial
 EXCEPTIONS = {
     "docs/deploy/processes.md": r"roleml\.service",
-    "docs/reference/coming-from-0.3.md": r"roleml\.scripts\.runner\..*",
+    "docs/reference/coming-from-0.3.md": r"roleml\.scripts\.runner\..*|.*\.cifar_10\.splitter",
     "docs/reference/files.md": r"roleml\.core\.builders\.keys",
     "docs/reference/protocol.md": r"roleml\.co(re\.role\.types)?",  # a name on the wire, and its first bytes
     "examples/tutorial/fedavg.py": r".*\.(TaskResultCollector|DictKeyValueMerger)",
