@@ -41,8 +41,8 @@ class PairedScores:
 
     def __str__(self) -> str:
         text = (
-            f"{self.metric} {format_number(self.new)}, and {format_number(self.in_use)} for the model in "
-            f"use, on {counted(self.samples, 'sample')}"
+            f"{self.metric} {format_number(self.new)} against {format_number(self.in_use)} for the model "
+            f"in use, on {counted(self.samples, 'sample')}"
         )
         if self.interval is None:
             return text

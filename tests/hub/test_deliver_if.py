@@ -189,7 +189,7 @@ def test_a_ruinous_model_is_held_back_with_both_scores_and_its_own_exit_code(nig
     shown = " ".join(capsys.readouterr().err.split())
     assert "held back: it is clearly worse than a constant prediction (rmse " in shown
     assert (
-        f"worse than the model in use, from run 1; it has mae {new.mean():.3f}, and {in_use.mean():.3f}"
+        f"worse than the model in use, from run 1; it has mae {new.mean():.3f} against {in_use.mean():.3f}"
         in shown
     )
     assert CaveatKind.COMPARED_ON_TRAINED_ROWS not in kinds_of(second)
@@ -421,8 +421,8 @@ IN_USE = ComparedModel(1, "")
             "not-worse",
             IN_USE,
             {**TESTED, "comparison": {**PAIRED, "interval": [-0.03, -0.01]}},
-            "it is worse than the model in use, from run 1; it has accuracy 0.850, and 0.870 for the model "
-            "in use, on 99 samples (95% interval of the difference: -0.030 to -0.010)",
+            "it is worse than the model in use, from run 1; it has accuracy 0.850 against 0.870 for the "
+            "model in use, on 99 samples (95% interval of the difference: -0.030 to -0.010)",
         ),
         (
             "not-worse",

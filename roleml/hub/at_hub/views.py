@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 
-from roleml.hub.at_hub.consent import describe_missing_consent
+from roleml.hub.at_hub.consent import commoner_key_rule, describe_missing_consent
 from roleml.hub.at_hub.deliveries import Deliveries
 from roleml.hub.at_hub.schedule import Schedule, sort_naturally
 from roleml.hub.at_hub.site_history import SiteHistory
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.checksums import changed_data_warning
-from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, DeviceView, FleetCounts, RunView
+from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, CheckIn, DeviceView, FleetCounts, RunView
 from roleml.library.caveats import Caveat, CaveatKind, SiteAbsence, merge_caveats
 from roleml.monitoring.problems import Running
 from roleml.shared.units import ago, counted
@@ -122,6 +122,8 @@ def device_views(
     views = []
     running = {each.number: set(schedule.hosts(each).values()) for each in schedule.open if each.hosts}
     names = schedule.members.keys() if only is None else schedule.members.keys() & {only}
+    left_out = _sites_with_rarer_key_rule(schedule, names, user)
+    visible_runs = [each for each in schedule.open if each.number in visible]
     for name in sort_naturally([name for name in names if name != HUB]):
         member = schedule.members[name]
         runs = [number for number, devices in running.items() if name in devices]
@@ -134,9 +136,6 @@ def device_views(
             state = "paused"
             detail = member.told.paused
         told = member.told
-        site = None
-        if told.works_for is None or user in told.works_for:
-            site = told.site
         views.append(
             DeviceView(
                 name,
@@ -145,13 +144,30 @@ def device_views(
                 told.labels,
                 told.version,
                 told.min_count,
-                site,
+                told.site if _works_for(told, user) else None,
                 told.unaccepted_keys or [],
                 told.warning,
                 offline_s=None if member.online else max(now - member.seen, 0.0),
+                unapproved_runs=[each.number for each in visible_runs if each.token in told.unapproved],
+                has_other_key_rule=name in left_out,
             )
         )
     return views
+
+
+def _works_for(told: CheckIn, user: str) -> bool:
+    return told.works_for is None or user in told.works_for
+
+
+def _sites_with_rarer_key_rule(schedule: Schedule, names: Collection[str], user: str) -> set[str]:
+    """Return those of a user's online sites that cannot share a secure sum with most of the others."""
+    by_rule: dict[bool, set[str]] = {True: set(), False: set()}
+    for name in names:
+        member = schedule.members[name]
+        rule = member.told.key_rule
+        if name != HUB and member.online and rule is not None and _works_for(member.told, user):
+            by_rule[rule].add(name)
+    return by_rule[not commoner_key_rule(by_rule)]
 
 
 def with_history(

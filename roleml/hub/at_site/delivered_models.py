@@ -53,6 +53,14 @@ def delivered_folder(site_folder: Path, owner: str, name: str) -> Path:
     return site_folder / DELIVERED / owner / name
 
 
+def key_in_use_in(folder: Path) -> str:
+    """Return the key of the model in use in a `delivered_folder`, or an empty text."""
+    with suppress(OSError, CommandError):
+        if (folder / NEWEST).exists():
+            return newest_model_in(folder).name
+    return ""
+
+
 def check_offer(offer: Offer) -> None:
     """Raise ValueError unless an offer has just the files of a model, and all its names are safe as paths."""
     check_name("user", offer.owner)
@@ -80,11 +88,7 @@ class DeliveredModels:
 
     def key_in_use(self, offer: Offer) -> str:
         """Return the key of the model that predicts under an offer's submitter and name, or an empty text."""
-        folder = self.folder_of(offer).parent
-        with suppress(OSError, CommandError):
-            if (folder / NEWEST).exists():
-                return newest_model_in(folder).name
-        return ""
+        return key_in_use_in(self.folder_of(offer).parent)
 
     def is_stored(self, offer: Offer) -> bool:
         """Return True if the site has accepted this very offer. `roleml deliver` makes a new one.

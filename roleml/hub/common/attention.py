@@ -16,6 +16,7 @@ _KINDS = {
     "model": "other reasons for lacking a model",
     "pause": "paused for other reasons",
     "setup": "other problems with their setup",
+    "approval": "other runs wait for their owners' approval",
     "absence": "absent for other reasons",
 }
 _DAY_S = 86400
@@ -39,6 +40,9 @@ def _problems_of(device: DeviceView) -> list[tuple[str, str]]:
         found.append(("setup", device.warning))
     if device.unaccepted_keys:
         found.append(("setup", f"has not accepted the key of {abbreviate_names(device.unaccepted_keys)}"))
+    if device.has_other_key_rule:
+        found.append(("setup", "is left out of runs, since its 'verify_keys' differs from the other sites"))
+    found += [("approval", f"run {run} waits for its owner's approval") for run in device.unapproved_runs]
     if device.state == "invited":
         found.append(("absence", "has not joined"))
     if device.state == "offline":

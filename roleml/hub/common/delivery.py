@@ -41,6 +41,11 @@ _FOR_PREDICTING = (
 )
 
 
+def model_key(number: int, digest: str) -> str:
+    """Return the name of a run's offer, and of the folder in which a site stores its model."""
+    return f"run-{number}-{digest[:8]}"
+
+
 @dataclass(frozen=True)
 class OfferedFile:
     """The size and the SHA-256 of a file."""
@@ -76,7 +81,7 @@ class Offer:
     @property
     def key(self) -> str:
         """A name for the offer. A hub that was set up again repeats its numbers, but not this name."""
-        return f"run-{self.number}-{self.digest[:8]}"
+        return model_key(self.number, self.digest)
 
     @property
     def age_order(self) -> tuple[float, int]:

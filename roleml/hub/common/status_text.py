@@ -148,7 +148,7 @@ def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> lis
             lines += [printable(f"    {label:<13}{text}") for label, text in facts]
         elif device.warning:
             lines.append(printable(f"    warning: {device.warning}"))
-    return lines if details else lines + _consent_lines(devices)
+    return lines + (unverified_keys_lines(devices) if details else _consent_lines(devices))
 
 
 def group_sites(devices: Sequence[DeviceView]) -> dict[str, list[DeviceView]]:
@@ -235,10 +235,20 @@ def device_details(device: DeviceView) -> list[tuple[str, str]]:
         lines.append(("data", text))
     for key, rule in site.rules.items():
         text = json.dumps(rule, ensure_ascii=False, default=str, skipkeys=True).replace('"', "")
-        if key == "verify_keys":
-            text += f". {UNVERIFIED_KEYS_LIMIT}"
         lines.append((key, text))
     return lines
+
+
+def unverified_keys_lines(devices: Sequence[DeviceView]) -> list[str]:
+    """Return a line about the protection that `verify_keys: false` gives up, if any site has that rule."""
+    count = sum(each.site is not None and "verify_keys" in each.site.rules for each in devices)
+    if not count:
+        return []
+    verb = "trusts" if count == 1 else "trust"
+    return [
+        f"With 'verify_keys: false', {counted(count, 'site')} {verb} the hub to follow the protocol. "
+        f"{UNVERIFIED_KEYS_LIMIT}."
+    ]
 
 
 def status_lines(overview: Overview) -> list[str]:

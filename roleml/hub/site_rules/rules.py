@@ -127,7 +127,11 @@ class Rules:
 
     min_count: Annotated[
         int | None,
-        Field(Integer(1), "the fewest rows that a category, a class or a batch needs; 5 with signing keys"),
+        Field(
+            Integer(1),
+            "the fewest rows that a category, a class or a batch needs; "
+            "5 with signing keys or 'verify_keys: false'",
+        ),
     ] = None
     columns: Annotated[
         dict[str, Columns],

@@ -17,6 +17,7 @@ from roleml.hub.common.status_text import (
     local_time,
     progress_cells,
     split_failure,
+    unverified_keys_lines,
 )
 from roleml.hub.ui.layout import (
     ALL_RUNS,
@@ -53,6 +54,7 @@ def overview_page(overview: Overview, run_filter: RunFilter = ALL_RUNS) -> str:
         + _attention_section(devices)
         + models_section(overview)
         + f"<h2>Sites</h2>{_sites_section(devices)}"
+        + "".join(map(note, unverified_keys_lines(devices)))
         + ended_runs_section(run_filter, [run.state for run in ended], rows)
     )
 

@@ -28,7 +28,7 @@ from roleml.hub.ui.layout import (
     page_header,
     state_badge,
 )
-from roleml.hub.ui.record_tables import run_details, run_figures
+from roleml.hub.ui.record_tables import is_model_in_use, run_details, run_figures
 from roleml.shared.printable import printable
 from roleml.shared.units import size
 
@@ -167,7 +167,8 @@ def _run_card(record: SiteRecord, run: SiteRun) -> str:
 
 def _ended_row(record: SiteRecord, run: SiteRun) -> str:
     content = labelled_list(run_details(record, run)) + _action_buttons(run)
-    return folded_row(f"{run.id} {run.name}", run.state, _summary_line(run), content)
+    summary = join_facts("model in use" if is_model_in_use(record, run) else "", _summary_line(run))
+    return folded_row(f"{run.id} {run.name}", run.state, summary, content)
 
 
 def _action_buttons(run: SiteRun) -> str:

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from roleml.hub.at_site.delivered_models import delivered_folder
+from roleml.hub.at_site.delivered_models import delivered_folder, key_in_use_in
+from roleml.hub.common.delivery import model_key
 from roleml.hub.common.record import Line
 from roleml.hub.common.site_use import HUBS_WORD
 from roleml.hub.common.status_text import align_columns
@@ -61,9 +62,25 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
             lines.append(("own scores", str(scores_file(record.folder, run.id))))
     if run.began and any(personal_model_folder(record.folder, run.id).glob("*")):
         lines.append(("own model", str(personal_model_folder(record.folder, run.id))))
-    if run.delivered and run.use is not None:
-        lines.append(("stored in", str(delivered_folder(record.folder, run.owner, run.use.delivers))))
+    model = _stored_model(record, run)
+    if model is not None:
+        is_in_use = is_model_in_use(record, run)
+        lines.append(("stored in", f"{model.parent} (in use)" if is_in_use else f"{model} (not in use)"))
     return [(label, text) for label, text in lines if text]
+
+
+def is_model_in_use(record: SiteRecord, run: SiteRun) -> bool:
+    """Return True if the site predicts with the model that a run has delivered."""
+    model = _stored_model(record, run)
+    return model is not None and key_in_use_in(model.parent) == model.name
+
+
+def _stored_model(record: SiteRecord, run: SiteRun) -> Path | None:
+    """Return the folder of a run's delivered model, unless the site has never had it or has deleted it."""
+    if not run.delivered or run.use is None:
+        return None
+    folder = delivered_folder(record.folder, run.owner, run.use.delivers) / model_key(run.number, run.digest)
+    return folder if folder.is_dir() else None
 
 
 def _compare_sites(run: SiteRun, all_runs: Sequence[SiteRun]) -> str:

@@ -36,7 +36,8 @@ from roleml.hub.site_rules.caveats import trained_row_caveats
 from roleml.hub.site_rules.policy import judge_run
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
-from roleml.hub.ui.owner_pages import confirmation_page
+from roleml.hub.ui.owner_pages import confirmation_page, site_page
+from roleml.hub.ui.record_tables import run_details
 from roleml.runs.newest_model import newest_model_in
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError
@@ -556,6 +557,11 @@ def test_a_rollback_reaches_sites_that_have_the_model_that_are_off_and_that_are_
         study.uses(name, 1)
     study.shows(1, "the model wear is stored on 3 of 4 sites; 1 ")
     assert [each.number for each in record.lines() if each.event == "delivered"] == [1, 2, 1]
+    folder = record.folder / "delivered/alice/wear"
+    (replaced,) = folder.glob("run-2-*")
+    stored = [dict(run_details(record, run))["stored in"] for run in record.runs()]
+    assert stored == [f"{folder} (in use)", f"{replaced} (not in use)"]
+    assert site_page(record).count("model in use") == 1
     study.uses("west", study.train())
 
 

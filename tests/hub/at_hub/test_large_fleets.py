@@ -24,7 +24,8 @@ from roleml.hub.at_hub.role import Hub
 from roleml.hub.at_hub.site_pool import SitePool
 from roleml.hub.at_hub.store import QUEUE, Folder, State, Store
 from roleml.hub.at_hub.ticket import Ticket
-from roleml.hub.at_hub.views import run_view
+from roleml.hub.at_hub.views import device_views, run_view
+from roleml.hub.common.attention import group_by_problem
 from roleml.hub.common.messages import HUB, Activity, SiteDescription
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
 from roleml.library.caveats import SiteAbsence
@@ -73,6 +74,23 @@ def test_a_run_takes_the_commoner_kind_of_site_and_names_the_others(kinds, taken
     assert all(refusals[name].startswith(text) for name, text in left_out.items())
     assert [fleet.order(name, ticket) for name in left_out] == [None] * len(left_out)
     assert (fleet.order(HUB, ticket).verifies_keys is False) == (kinds[int(taken[0][2]) - 1] == RULE)
+
+
+def test_a_site_that_runs_leave_out_for_its_rule_or_for_an_approval_needs_attention():
+    def problems(user="alice", visible=(1,)):
+        return group_by_problem(device_views(fleet, visible, 0.0, user))
+
+    other_rule = "is left out of runs, since its 'verify_keys' differs from the other sites"
+    fleet = mixed_fleet(RULE, KEYS, RULE, RULE, {})
+    ticket = fleet.submit()
+    fleet.tell("pi4", verdicts={}, unapproved=[ticket.token])
+    assert problems() == {other_rule: ["pi2"], "run 1 waits for its owner's approval": ["pi4"]}
+    assert problems("bob", visible=()) == {other_rule: ["pi2"]}
+    fleet.end(ticket, "stopped", "", 0.0)
+    fleet.tell("pi2", works_for=["bob"])
+    assert problems() == {}
+    fleet.tell("pi2", **RULE)
+    assert problems("bob") == {}
 
 
 def test_a_run_keeps_its_kind_while_the_fleet_changes_over():

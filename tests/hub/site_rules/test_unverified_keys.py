@@ -7,13 +7,14 @@ import pytest
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_user.packing import read_submission
-from roleml.hub.common.messages import Assignment, DeviceView
-from roleml.hub.common.status_text import device_details
+from roleml.hub.common.messages import Assignment, DeviceView, Overview
+from roleml.hub.common.status_text import device_details, device_table
 from roleml.hub.site_rules.description import describe_site
 from roleml.hub.site_rules.keyring import Keyring, keys_in_use, pending_key_change
 from roleml.hub.site_rules.policy import use_of
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.hub.ui.hub_pages import overview_page
 from roleml.hub.ui.owner_pages import site_page
 from roleml.library.secure import KEYS
 from roleml.runs.notes import RunNotes
@@ -68,8 +69,12 @@ def test_sites_without_keys_make_secure_sums_and_the_result_says_what_that_means
 def test_the_rule_keeps_the_default_min_count_and_is_shown_with_its_limit(make_sites, tmp_path, capsys):
     settings = make_sites().settings("north", RULE)
     assert settings.least_rows == 5
-    shown = dict(device_details(DeviceView("north", "free", site=describe_site(settings))))
-    assert (shown["requires"], LIMIT in shown["verify_keys"]) == ("[secure-sum]", True)
+    views = [DeviceView(name, "free", site=describe_site(settings)) for name in NAMES]
+    shown = dict(device_details(views[0]))
+    assert (shown["requires"], shown["verify_keys"]) == ("[secure-sum]", "false")
+    assert "\n".join(device_table(views, details=True)).count(LIMIT) == 1
+    for fleet, count in ((views, 1), (views * 20, 1), ([DeviceView("north", "free")], 0)):
+        assert overview_page(Overview("alice", devices=fleet)).count("Whoever controls the hub") == count
     submission = read_submission(write(tmp_path / "study.yaml", network_run()))
     assert LIMIT in dict(use_of(settings, Assignment(1, "alice", "t"), submission).lines())["keys"]
     record = SiteRecord(settings.own_folder)
