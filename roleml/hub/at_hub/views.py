@@ -160,7 +160,7 @@ def _works_for(told: CheckIn, user: str) -> bool:
 
 
 def _sites_with_rarer_key_rule(schedule: Schedule, names: Collection[str], user: str) -> set[str]:
-    """Return those of a user's online sites that cannot share a secure sum with most of the others."""
+    """Return a user's online sites that cannot share a secure sum with most of the others."""
     by_rule: dict[bool, set[str]] = {True: set(), False: set()}
     for name in names:
         member = schedule.members[name]
