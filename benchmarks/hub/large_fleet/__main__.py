@@ -120,8 +120,8 @@ def main() -> None:
     os.environ |= {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
     with ending_descendants():
         few_remove_s = removal_among_few_s()
-        small = measure(options.invited // 10, options.connected // 10, options)
         large = measure(options.invited, options.connected, options)
+        small = measure(options.invited // 10, options.connected // 10, options)
     rows = list(compare(large, small, few_remove_s))
     report(rows, f"{options.invited:,} invited and {options.connected:,} connected / a tenth")
     write(rows, options.json)

@@ -6,6 +6,7 @@ import contextlib
 import logging
 import multiprocessing
 import os
+import sys
 import threading
 from collections.abc import Sequence
 from multiprocessing.connection import Connection
@@ -21,6 +22,17 @@ from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.hub.site_rules.site_record import SiteRecord
 
 SITES_PER_PROCESS = 250
+#: A new run wakes all sites. Hundreds of threads that wait for Python's lock would use up the processors.
+_turns = threading.Semaphore(4)
+_SWITCH_INTERVAL_S = 0.1
+
+
+class _DeviceInTurns(Device):
+    """The role of a site, of which only a few in a process check in at the same time."""
+
+    def _check_in_if_due(self) -> float:
+        with _turns:
+            return super()._check_in_if_due()
 
 
 class ThreadSites(contextlib.ExitStack):
@@ -52,6 +64,7 @@ class ThreadSites(contextlib.ExitStack):
 def _host_sites(pipe: Connection) -> None:
     """Start the site of each invitation that arrives, and answer once it is connected."""
     os.setsid()  # Linux divides the processors among sessions, and these stand for other machines
+    sys.setswitchinterval(_SWITCH_INTERVAL_S)
     logging.basicConfig(level=logging.WARNING)
     while True:
         _start_site(pipe.recv())
@@ -68,7 +81,7 @@ def _start_site(invitation: Path) -> None:
     supervisor = Supervisor(name, url, settings.own_folder, lambda: settings, record=record)
     context = Context.build(ActorProfile(name), initial_relationships={"hub": [HUB_ROLE]})
     actor = BaseActor(context, broker=url, log_remote=False)
-    actor.add_role("device", Device(lambda: settings, supervisor, record=record))
+    actor.add_role("device", _DeviceInTurns(lambda: settings, supervisor, record=record))
     actor.start()
     threading.Thread(target=_tend, args=(supervisor, actor), daemon=True).start()
 
