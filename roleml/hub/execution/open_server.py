@@ -14,7 +14,7 @@ from roleml.hub.common.submission import Study
 from roleml.hub.execution.fleet_facts import FleetFacts
 from roleml.hub.execution.job import Job
 from roleml.hub.execution.open_fleet import OpenFleet
-from roleml.hub.execution.server import HURRIED_S, Server
+from roleml.hub.execution.server import HURRIED_S, RECORDER_S, Server
 from roleml.hub.site_rules.caveats import trained_row_caveats
 from roleml.library.caveats import Caveat
 from roleml.library.recorder.logs import LogLine
@@ -63,7 +63,7 @@ class OpenServer(Server):
         self._recording = recording
         conductor = conductor_of(self._actors[CONDUCTOR])
         roles = sum(len(config["roles"]) for config in configs.values()) - 1  # without the Conductor
-        recording.follow(configs, HURRIED_S)
+        recording.follow(configs, RECORDER_S)  # these are the hub's own actors, but the broker may be busy
         outcome = conduct(self._experiment, conductor, roles)
         self._rotation.finish()
         reports = self._finish_recording(recording, conductor, configs, HURRIED_S)
