@@ -4,7 +4,7 @@
 
 Each fleet has a private RabbitMQ without TLS, `roleml hub`, and the invitations of `roleml hub init`. One
 site is `roleml join`, behind a relay that counts its bytes. The others are threads with the same role, each
-with its own broker user. All enrol during the benchmark, and a twentieth of them after the run has begun.
+with its own broker user. All enrol during the benchmark, and 2% of them after the run has begun.
 
 The run is open. It trains `mlp` with secure aggregation, in a new process at each drawn site, and delivers
 the model to all. The hub's CPU time includes the run's server. A site that stands by checks in every two
@@ -21,6 +21,7 @@ import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 from benchmarks.hub.descendants import ending_descendants
 from benchmarks.hub.large_fleet.fleet import LATE_SHARE, Cost, Fleet
@@ -28,6 +29,7 @@ from benchmarks.rows import Row, at_most, report, write
 from roleml.hub.common.messages import LONGEST_IDLE_S
 from roleml.messaging.rabbitmq.private.node import raise_open_files_limit
 
+T = TypeVar("T")
 #: the size of the fleet with which a removal is compared
 FEW_INVITED = 250
 
@@ -58,17 +60,21 @@ def measure(invited: int, connected: int, options: argparse.Namespace) -> Figure
     late = max(1, round(LATE_SHARE * connected))
     with Fleet(folder, invited) as fleet:
         figures = Figures(
-            fleet.invite(),
-            fleet.remove_some(),
-            fleet.enrol(connected - late - 1),
-            fleet.enrol_one_process(),
-            fleet.stand_by(options.stand_by_seconds),
-            fleet.train(options.rounds, options.per_round, late),
+            _shown("seconds to invite all", fleet.invite()),
+            _shown("seconds to remove one", fleet.remove_some()),
+            _shown("a join", fleet.enrol(connected - late - 1)),
+            _shown("a device's bytes", fleet.enrol_one_process()),
+            _shown("standing by", fleet.stand_by(options.stand_by_seconds)),
+            _shown("a round", fleet.train(options.rounds, options.per_round, late)),
             *fleet.deliver(),
         )
-    print(figures, file=sys.stderr)
     shutil.rmtree(folder)
     return figures
+
+
+def _shown(name: str, figure: T) -> T:
+    print(f"{name}: {figure}", file=sys.stderr)
+    return figure
 
 
 def removal_among_few_s() -> float:
@@ -109,7 +115,7 @@ def main() -> None:
 
     add("--invited", 10_000, "the invited devices of the large fleet")
     add("--connected", 2000, "those of them that connect")
-    add("--rounds", 20, "the rounds")
+    add("--rounds", 24, "the rounds")
     add("--per-round", 3, "the size of a cohort")
     add("--stand-by-seconds", LONGEST_IDLE_S, "the time for which the idle fleet is measured")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the rows to this file")

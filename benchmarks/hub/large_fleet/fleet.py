@@ -29,8 +29,10 @@ TIMEOUT_S = 1800.0
 REMOVALS = 3
 #: With the default of 8 s, the heartbeats of 2,000 sites would keep more than one of the cores busy.
 HEARTBEAT_S = 60
+#: The statistics for the management pages would take another half of a core.
+SETTINGS = {**BROKER_SETTINGS, "management_agent.disable_metrics_collector": "true"}
 #: the share of the connected sites that enrol after the run has begun
-LATE_SHARE = 0.05
+LATE_SHARE = 0.02
 #: With this line in its file, the hub starts no server, so that all sites have judged the run before it does.
 _PAUSE = "min_free_mb: 1000000000\n"
 
@@ -57,7 +59,7 @@ class Fleet(contextlib.ExitStack):
 
     def invite(self) -> float:
         """Start the broker, and return the seconds that `roleml hub init` takes for all sites."""
-        self._node = self.enter_context(Node(plugins=["rabbitmq_management"], settings=BROKER_SETTINGS))
+        self._node = self.enter_context(Node(plugins=["rabbitmq_management"], settings=SETTINGS))
         readings = np.random.default_rng(0).uniform(0, 50, (300, 2))
         rows = [
             f"{heat:.3f},{shake:.3f},{'worn' if heat + shake > 50 else 'fine'}" for heat, shake in readings
@@ -152,8 +154,10 @@ class Fleet(contextlib.ExitStack):
         self._sites.switch_on([self._invitation(name) for name in names])
 
     def _have_all_accepted(self) -> bool:
-        counts = self._client.view(1).fleet
-        return counts is not None and counts.available == self._sites.count + 1
+        view = self._client.view(1)
+        if view.state not in OPEN:
+            raise RuntimeError(f"the run has ended too early; give it more --rounds: {view}")
+        return view.fleet is not None and view.fleet.available == self._sites.count + 1
 
     def _count_rounds(self) -> int:
         file = self._folder / STUDY / "roleml-hub/runs/1/record.jsonl"
