@@ -107,11 +107,11 @@ class Study(ExitStack):
         shutil.copy(self.home / f"study/{name}.invitation", self.folder / name)
         self.start(name)
 
-    def copy_key(self, name, key):
-        """Let an owner copy one key of her new invitation into her own file, and restart."""
+    def copy_key(self, name, *keys):
+        """Let an owner copy some keys of her new invitation into her own file, and restart."""
         own = self.folder / name / f"{name}.invitation"
         new = yaml.safe_load((self.home / "study" / own.name).read_text())
-        own.write_text(yaml.safe_dump(yaml.safe_load(own.read_text()) | {key: new[key]}))
+        own.write_text(yaml.safe_dump(yaml.safe_load(own.read_text()) | {key: new[key] for key in keys}))
         self.start(name)
 
     def accept_keys(self, *names):
@@ -151,6 +151,7 @@ class Study(ExitStack):
         assert "test_accuracy" in said, said
         assert {name for name, count in self._runs_at_sites().items() if count > before[name]} == set(sites)
         self._schema = "--study 1"
+        return said
 
     def _runs_at_sites(self):
         return {each.parent.name: len(SiteRecord(each).runs()) for each in self.folder.glob("*/roleml-*")}
@@ -229,4 +230,10 @@ def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of,
         assert "nobody needs a new invitation" in study.follow("Back up and restore")
         study.train("north", "west")
         assert study.is_locked_out("south")
+
+        (study.home / "rules.yaml").write_text("verify_keys: false")
+        assert "remove 'sites'" in study.follow("Stop verifying keys")
+        for name in ("north", "west"):
+            study.copy_key(name, "verify_keys", "sites")
+        assert "can then read each" in " ".join(study.train("north", "west").split())
         assert not any(study.remaining.values())
