@@ -125,9 +125,9 @@ def main() -> None:
     raise_open_files_limit()
     os.environ |= {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
     with ending_descendants():
-        few_remove_s = removal_among_few_s()
         large = measure(options.invited, options.connected, options)
         small = measure(options.invited // 10, options.connected // 10, options)
+        few_remove_s = removal_among_few_s()
     rows = list(compare(large, small, few_remove_s))
     report(rows, f"{options.invited:,} invited and {options.connected:,} connected / a tenth")
     write(rows, options.json)
