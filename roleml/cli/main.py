@@ -84,7 +84,7 @@ GROUPS = {
     "results of runs": "runs report compare sweep",
     "actors on a RabbitMQ broker": "broker run batch worker doctor",
     "running actors": "status top logs tail call record prometheus",
-    "sites and their hub": "hub join devices submit watch stop fetch key ui",
+    "sites and their hub": "hub join devices submit watch stop fetch deliver key ui",
     "help": "help explain completion",
 }
 

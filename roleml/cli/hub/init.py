@@ -29,7 +29,7 @@ password of the administrator comes from the URL, from {ADMIN_PASSWORD}, or from
 EPILOG = """\
 examples:
   roleml hub init study --sites north,south,west --users alice
-  roleml hub init fleet --sites @devices.txt --users alice --device-file rules.yaml
+  roleml hub init fleet --sites @devices.txt --users alice
   roleml hub init study --broker 'amqps://admin@host?cafile=ca.pem' \\
       --sites north,south,west --users alice
 
