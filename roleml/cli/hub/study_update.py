@@ -64,18 +64,20 @@ def update_study(arguments: argparse.Namespace) -> None:
     changes = _read_changes(arguments.device_file, former)
     rules = stored_rules(folder)
     _check_key_rule(arguments.device_file, rules or {}, changes)
+    named = {*arguments.devices, *arguments.users, *arguments.admins, *members.rotated}
+    # A change of some sites reads no other invitation, unless the study moves or loses a user.
+    loses_user = not set(members.removed) <= set(before.devices or ())  # she may be missing from the file
+    changes_some = bool(named or members.removed) and not loses_user
+    holders = [name for name in members.names if name in named or not changes_some] + members.removed
+    require_known_invitations(folder, holders)
     hub_url = _parse_hub_url(before)
     vhost = own_vhost(folder, hub_url, broker_users)
     broker = find_broker(arguments, vhost)
     _refuse_unintended_move(arguments, broker, before, members)
     if members.removed or members.rotated:
         _require_broker_of_study(broker, hub_url, vhost)
-    named = {*arguments.devices, *arguments.users, *arguments.admins, *members.rotated}
-    # A change of some sites reads no other invitation, unless the study moves or loses a user.
-    loses_user = not set(members.removed) <= set(before.devices or ())  # she may be missing from the file
-    may_concern_all = loses_user or not (named or members.removed) or _may_move(before, broker)
-    holders = [name for name in members.names if may_concern_all or name in named] + members.removed
-    require_known_invitations(folder, holders)
+    if _may_move(before, broker):
+        require_known_invitations(folder, members.names)
     expiring = certificate_warnings(certificate_ends(broker.local))
     for warning in filter(None, [key_usage_warning(broker.local), *expiring]):
         _warn(warning)
