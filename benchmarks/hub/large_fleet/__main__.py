@@ -115,7 +115,7 @@ def main() -> None:
 
     add("--invited", 10_000, "the invited devices of the large fleet")
     add("--connected", 2000, "those of them that connect")
-    add("--rounds", 24, "the rounds")
+    add("--rounds", 40, "the rounds")
     add("--per-round", 3, "the size of a cohort")
     add("--stand-by-seconds", LONGEST_IDLE_S, "the time for which the idle fleet is measured")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the rows to this file")
