@@ -29,7 +29,7 @@ TIMEOUT_S = 1800.0
 REMOVALS = 3
 #: With the default of 8 s, the heartbeats of 2,000 sites would keep more than one of the cores busy.
 HEARTBEAT_S = 60
-#: The statistics for the management pages would take another half of a core.
+#: The statistics for the management UI would take another half of a core.
 SETTINGS = {**BROKER_SETTINGS, "management_agent.disable_metrics_collector": "true"}
 #: the share of the connected sites that enrol after the run has begun
 LATE_SHARE = 0.02
