@@ -109,8 +109,8 @@ def table(run: Mapping[str, Any]) -> str:
 
 
 def figures(run: Mapping[str, Any], name: str) -> str:
-    """Return the rows of one benchmark for the manual, which shows figures but no targets."""
-    lines = [f"`make bench` on {run['date']}: {run['machine']}.", ""]
+    """Return the rows of one benchmark for the manual, which shows figures but no targets or dates."""
+    lines = [f'`make bench ARGS="--only {name}"` on {run["machine"]}:', ""]
     lines += ["| measure | value | measured |", "|---|---|---|"]
     for row in run["rows"][name]:
         lines.append(f"| {row['name'].strip()} | {row['value']:,.2f} | {row['absolute']} |")

@@ -79,7 +79,7 @@ def test_figures_without_targets_are_written_between_the_marks_of_the_page(tmp_p
     assert page.read_text(encoding="utf-8").splitlines() == [
         "before",
         begin,
-        "`make bench` on 2026-01-01: m.",
+        '`make bench ARGS="--only broker"` on m:',
         "",
         "| measure | value | measured |",
         "|---|---|---|",
