@@ -294,6 +294,11 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         parser.error(f"this command chooses {name!r} for each run; remove it from --set")
     for name in sorted({"checkpoint", "resume"} & dict(parsed.set).keys()):
         parser.error(f"the runs cannot share one checkpoint; remove {name!r} from --set")
+    if dict(parsed.set).get("epsilon") is not None:
+        parser.error(
+            "this command compares the clients' scores, which differential privacy does not cover; "
+            "remove 'epsilon' from --set"
+        )
     if parsed.seeds < 1 or min(parsed.lr) <= 0:
         parser.error("--seeds and --lr must be above 0")
     if "attacks" in parsed.only and FEDAVG.name not in parsed.only:

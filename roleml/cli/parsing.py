@@ -130,9 +130,7 @@ class Parser(argparse.ArgumentParser):
 
 def _nearest_flag(name: str, flags: Iterable[str]) -> str | None:
     names = [flag[2:] for flag in flags if flag.startswith("--")]
-    parts = re.split("[-_]", name.lower())
-    initials = "".join(part[:1] for part in parts) if len(parts) > 1 else None  # lr for learning-rate
-    near = initials if initials in names else nearest(name, names)
+    near = nearest(name, names)
     return None if near is None else f"--{near}"
 
 

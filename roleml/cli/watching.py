@@ -35,7 +35,10 @@ def add_recording(parser: argparse.ArgumentParser) -> None:
         "--output",
         metavar="FOLDER",
         type=Path,
-        help="folder for the run: settings, metrics, logs and report; an earlier run is moved beside it",
+        help=(
+            "folder for the run: settings, metrics, logs and report; an earlier run there is moved to a "
+            "sibling folder"
+        ),
     )
     add_watching(parser)
 
@@ -45,7 +48,7 @@ def add_watching(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--ui",
         action="store_true",
-        help="open the report in the browser, where it grows during the run",
+        help="open the report in the browser, where it updates during the run",
     )
     parser.add_argument("-q", "--quiet", action="store_true", help="do not show the progress")
 

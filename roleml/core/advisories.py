@@ -44,7 +44,7 @@ class OptionalSearch(ContextDecorator):
             return False
         failure = f"RoleML could not check {self._subject} ({type(error).__name__})"
         warn_once(logger, f"{failure}, so {self._consequence}")
-        logger.info("the check of %s has failed", self._subject, exc_info=error)
+        logger.info("the check of %s failed", self._subject, exc_info=error)
         return True
 
 

@@ -144,7 +144,7 @@ class RuntimeCLI(Runnable):
         name = words[0]
         if self._blocked_by not in (None, name) and name != "help":
             raise CommandLineError(
-                f"{name!r} was not run, because {self._blocked_by!r} has failed; correct that, and repeat it"
+                f"{name!r} was not run, because {self._blocked_by!r} failed; fix that, and try again"
             )
         self.has_run_command |= name != "help"
         outer = self._on_stop  # a command may execute others

@@ -23,11 +23,11 @@ from roleml.shared.errors import option_error
 class HelpGroup(enum.Enum):
     """The headings under which `--help` and the reference list the options, in this order."""
 
-    USUAL = "the usual options"
+    USUAL = "common options"
     MODEL = "the model"
     ROUNDS = "the rounds"
     DIVIDING = "dividing the data among clients"
-    TESTING = "testing and choosing the model"
+    TESTING = "evaluation and model selection"
     PRIVACY = "privacy"
     READING = "reading the data"
     TABLES = "tables"

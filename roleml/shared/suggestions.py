@@ -15,6 +15,10 @@ def nearest(name: str, candidates: Iterable[str], *, likeness: float = 0.6) -> s
     plain: dict[str, str] = {}
     for candidate in candidates:
         plain.setdefault(_plain(candidate), candidate)
+    words = _plain(name).split("_")
+    initials = "".join(word[:1] for word in words)  # lr for learning_rate
+    if len(initials) > 1 and initials in plain and _plain(name) not in plain:
+        return plain[initials]
     found = get_close_matches(_plain(name), plain, n=1, cutoff=likeness)
     return plain[found[0]] if found else None
 
@@ -26,7 +30,7 @@ def did_you_mean(name: str, candidates: Iterable[str], *, list_all_up_to: int = 
     if near is not None:
         return f"; did you mean {near!r}?"
     if 0 < len(names) <= list_all_up_to:
-        return f"; known are {', '.join(map(repr, names))}"
+        return f"; available: {', '.join(map(repr, names))}"
     return ""
 
 

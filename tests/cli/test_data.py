@@ -27,7 +27,7 @@ relationship_rules: {server: {client: client.*/trainer}, conductor: {coordinator
 experiment: {commands: [call coordinator run]}
 """
 UNDERSTOOD = """\
-t.csv    30 rows of 2 classes (ill, well): 21 to train, 3 to choose the model, 6 to test it
+t.csv    30 rows of 2 classes (ill, well): 21 training, 3 validation, 6 test
 clients  2 (north, south), with 7 to 14 rows each
 target   label
 columns  numbers: age

@@ -72,8 +72,12 @@ REFUSED = [
     ({"median", "trimmed-mean", "krum"}, {"server", "clients"}, "noise protects clients in a mean"),
     ({"median", "trimmed-mean", "krum"}, {"delta random-k"}, "each client sends other numbers"),
     ({"krum"}, {"some", "poisson"}, "MultiKrum needs 5 models"),
-    ({"counted"}, {"server", "clients"}, "'late_weight' would reveal more of a client than the noise hides"),
-    ({"clients"}, {"poisson"}, "'sampling: poisson' protects nobody from a server"),
+    (
+        {"counted"},
+        {"server", "clients"},
+        "'late_weight' would reveal more about a client than the noise hides",
+    ),
+    ({"clients"}, {"poisson"}, "'sampling: poisson' gives no protection against the server"),
     ({"counted"}, {"poisson"}, "'enough' is not possible with 'sampling: poisson'"),
 ]
 #: values that go together with all others

@@ -131,6 +131,7 @@ def test_each_method_gets_four_different_trials_that_it_accepts() -> None:
         (["--add", "a.B:mu=1,2,3"], "write mu=A,B"),
         (["--set", "lr=0.1"], "chooses 'lr'"),
         (["--set", "checkpoint=saved"], "cannot share one checkpoint"),
+        (["--set", "epsilon=3"], "which differential privacy does not cover"),
         (["--set", "merger={type"], "not valid YAML"),
         (["--add", "moon.Sun"], "cannot import moon.Sun"),
         (["--only", "attacks"], "add FedAvg"),

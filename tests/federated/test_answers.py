@@ -111,10 +111,10 @@ def test_notes_name_unused_texts_missing_answers_and_cut_answers(model, capsys):
     rows = [{**row, "votes": 3} for row in [*instructions(0), {"instruction": "w1"}]]
     train(model, rows, text="instruction", target="output", model_args={"max_tokens": 9})
     shown = " ".join(capsys.readouterr().out.split())
-    assert "the texts in 'input' are left out" in shown
-    assert "1 rows are left out, as they have no 'output'" in shown
+    assert "the text in 'input' is ignored" in shown
+    assert "rows with no 'output' were dropped (1 in total)" in shown
     assert (
-        "cut off answers in 16 of 32 checked rows; to keep them, write 'model_args: {max_tokens: 10}'"
+        "truncated answers in 16 of 32 checked rows; to keep them, write 'model_args: {max_tokens: 10}'"
         in shown
     )
 

@@ -122,9 +122,9 @@ def test_a_model_that_fails_on_a_column_of_matrices_is_told_that_it_is_flattened
 def test_the_channel_axis_lets_a_model_learn_from_a_sensor_with_a_small_scale(caplog: Any) -> None:
     options = {"normalize": True, "clients": 2, "rounds": 8, "batch_size": 8}
     assert train("mlp", (SENSORS, Y), channel_axis=-1, **options).result["test_accuracy"] > 0.9
-    assert "takes axis 1" not in caplog.text
+    assert "treats axis 1" not in caplog.text
     assert train("mlp", (SENSORS, Y), **options).result["test_accuracy"] < 0.75
-    assert "'normalize' takes axis 1 of (samples, 10, 3)" in caplog.text
+    assert "'normalize' treats axis 1 of (samples, 10, 3)" in caplog.text
 
 
 def test_a_stored_model_keeps_its_channel_axis(caplog: Any) -> None:
@@ -140,7 +140,7 @@ def test_a_stored_model_keeps_its_channel_axis(caplog: Any) -> None:
     tested = federated.evaluate("first", "w.npz", quiet=True)
     right = np.equal(federated.load("first").predict(SENSORS), Y)
     assert tested.result["test_accuracy"] == pytest.approx(right.mean())
-    assert "takes axis 1" not in caplog.text
+    assert "treats axis 1" not in caplog.text
     with pytest.raises(ConfigError, match="has scales for axis -1"):
         train("mlp", "w.npz", start_from="first", normalize=True, channel_axis=1)
 

@@ -202,7 +202,7 @@ def test_a_script_without_a_main_guard_spawns_nothing_and_no_worker_outlives_a_k
         assert psutil.Process(int(script.stdout.readline())).ppid() == script.pid
         script.kill()
         _, errors = script.communicate(timeout=30)  # the worker has the pipes, too
-    assert "read without workers, since each would run the script again" in errors
+    assert "read without worker processes, because each would run the script again" in errors
 
 
 @pytest.mark.slow

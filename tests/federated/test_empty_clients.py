@@ -99,7 +99,7 @@ def test_a_file_with_only_a_header_is_named(capsys):
     for name, table in zip(("harbour", "lakeside", "market", "valley"), tables(1), strict=True):
         table.to_csv(f"clinics/{name}.csv", index=False)
     run = train("clinics", target="label")
-    assert "lakeside, without usable rows" in capsys.readouterr().out
+    assert "lakeside (no usable rows)" in capsys.readouterr().out
     assert "no usable samples for 'lakeside'" in " ".join(str(run).split())
     assert torch.equal(run.for_client("client3").model.weight, run.for_client("market").model.weight)
     assert "no usable samples for 'lakeside'" in " ".join(str(federated.evaluate(run, "clinics")).split())

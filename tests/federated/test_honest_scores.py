@@ -65,7 +65,7 @@ def test_personal_models_cannot_be_tested_on_held_out_clients():
 def test_the_commands_take_both_options(command, capsys):
     PATIENTS.assign(day=DAYS).to_csv("t.csv", index=False)
     assert main([*command, "t.csv", "--group", "patient", "--time-column", "day"]) == 0
-    assert "420 to train, 60 to choose the model, 120 to test it" in (text := capsys.readouterr().out)
+    assert "420 training, 60 validation, 120 test" in (text := capsys.readouterr().out)
     assert not re.search("group:|time_column:", text)
 
 

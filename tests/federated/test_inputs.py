@@ -157,7 +157,7 @@ def test_clients_with_one_graph_each_are_told_how_all_can_train(caplog: Any) -> 
         caplog.clear()
         train(nn.Linear(4, 2), graphs(slice(40)), clients=5, **remedy)
         assert ("2 of 5 clients do not train" in caplog.text) == (not remedy)
-        assert ("no samples for training" in caplog.text) == (not remedy)
+        assert ("no training samples" in caplog.text) == (not remedy)
 
 
 def test_a_folder_of_uci_tables_has_a_client_for_each() -> None:

@@ -55,7 +55,7 @@ def test_the_note_on_soft_labels_names_the_softmax(capsys: Any) -> None:
     train(nn.Linear(4, 2), DataLoader(TensorDataset(X, Y), 8, collate_fn=mixup), loss=LOSS)
     assert "so the model predicts one class" in " ".join(capsys.readouterr().out.split())
     train(nn.Linear(4, 2), (X, (X[:, :2] > 0).float()), loss=LOSS)
-    assert "each class with a softmax above 0.5" in capsys.readouterr().out
+    assert "a class as predicted if its softmax is above 0.5" in capsys.readouterr().out
     train(nn.Linear(4, 2), (X, nn.functional.one_hot(Y)))
     assert "may predict several or none" in " ".join(capsys.readouterr().out.split())
 

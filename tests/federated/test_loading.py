@@ -257,7 +257,7 @@ def test_another_module_than_that_of_the_run_is_refused() -> None:
         assert (federated.load("run", same).predict_proba(ROWS) == run.predict_proba(ROWS)).all()
     with pytest.raises(ValueError, match="frozen weights"):
         federated.load("run", network())
-    with pytest.raises(ValueError, match=r"of another model: it has no '3\.weight'"):
+    with pytest.raises(ValueError, match=r"belongs to a different model: it has no '3\.weight'"):
         federated.load("run", nn.Sequential(*model, nn.Linear(2, 2)))
     run = train(network, model_args={"activation": nn.Tanh}, seed=4)
     with pytest.raises(ValueError, match="pass it again as model_args="):
@@ -289,7 +289,7 @@ def test_the_server_model_of_fedbn_does_not_predict_with_its_untrained_layers() 
     run = train(model := nn.Sequential(nn.BatchNorm1d(3), nn.Linear(3, 2)), algorithm="fedbn", rounds=1)
     assert "cannot predict" in str(run)
     for each in (run, federated.load("run", model)):
-        with pytest.raises(ValueError, match="clients have kept a part"):
+        with pytest.raises(ValueError, match="clients kept some layers"):
             each.predict(ROWS)
 
 

@@ -61,7 +61,7 @@ class WithCarelessServer(Architecture):
 @pytest.mark.first_rows(2)
 def test_a_training_that_changes_no_weight_gets_a_warning(architecture: str, caplog: Any) -> None:
     train(nn.Linear(4, 3), fit=lambda model, batches: len(list(batches)), architecture=architecture)
-    assert "round 1 has changed no weight of the model (weight, bias)" in caplog.text
+    assert "round 1 changed none of the model's weights (weight, bias)" in caplog.text
 
 
 def test_a_layer_that_does_not_move_is_named(caplog: Any) -> None:
@@ -76,13 +76,13 @@ def test_ordinary_runs_get_no_warning(options: Any, caplog: Any) -> None:
     nn.init.zeros_(last.weight)  # like LoRA's matrix B, it stops all other gradients in the first step
     train(nn.Sequential(nn.Linear(4, 8), nn.BatchNorm1d(8), last), **options)
     assert "unchanged" not in caplog.text
-    assert "no weight" not in caplog.text
+    assert "none of the model's weights" not in caplog.text
 
 
 def test_a_round_in_which_every_call_fails_stops_the_run(caplog: Any) -> None:
     with pytest.raises(Exception, match=r"4 of 4 clients failed.*no-such-task"):
         train(nn.Linear(4, 3), architecture=WithCarelessServer)
-    assert "every call of 'no-such-task' has failed" in caplog.text
+    assert "every call of 'no-such-task' failed" in caplog.text
 
 
 @pytest.mark.parametrize("is_trainable", [True, False])

@@ -190,7 +190,7 @@ def test_the_lines_before_the_training_name_each_guess_with_its_option(capsys: A
     task = TASKS["survival"]()
     run = train(task.model, task.data, loss=task.loss)
     said = " ".join(capsys.readouterr().out.split())
-    assert "the model gets 0, and the target is 1, 2; else set 'columns' and 'target'" in said
+    assert "the model gets 0, and the target is 1, 2. To change this, set 'columns' and 'target'" in said
     assert "they have no scores; see 'evaluate'" in said
     assert "loss chooses the model" in said
     assert "test_r2" not in run.result
@@ -268,7 +268,7 @@ def test_items_that_a_collate_fn_skips_are_left_out(absent: tuple[int, ...]) -> 
 
     data = read(DataLoader(Items(lambda at: None if at in absent else NUMBERED[at]), 4, collate_fn=skipping))
     assert data.arrays("all")[0][:, 0].tolist() == [at for at in range(N) if at not in absent]
-    assert data.warnings == [f"the items that are None are left out: {len(absent)}"]
+    assert data.warnings == [f"items that are None were skipped: {len(absent)}"]
 
 
 class Bootstrap:
@@ -298,7 +298,7 @@ def test_a_margin_loss_keeps_the_signs_of_its_labels() -> None:
     run = train(nn.Linear(4, 1), TensorDataset(X, signs), loss=loss)
     test = run.data.indices("test")
     assert run.result["test_loss"] == pytest.approx(loss(run.model(X[test]), signs[test]).item())
-    assert ("note", "the model gets the labels -1, 1 as 0 to 1; else set 'raw'") in read(
+    assert ("note", "the model gets the labels -1, 1 as 0 to 1. To keep them unchanged, set 'raw'") in read(
         (X, signs)
     ).describe()
 
@@ -317,7 +317,9 @@ def test_scaled_pixels_are_named_and_raw_ones_are_kept(form, raw, white, capsys)
     pixels = torch.full((N, 1, 2, 2), 255, dtype=torch.uint8)
     train(Net(4, 2), form(pixels, Y), **({"raw": raw} if raw else {}))
     assert max(seen) == white
-    assert capsys.readouterr().out.count("pixels as floats from 0 to 1; else set 'raw'") == (not raw)
+    assert capsys.readouterr().out.count("pixels as floats from 0 to 1. To change this, set 'raw'") == (
+        not raw
+    )
 
 
 class Sized(nn.Linear):
@@ -335,7 +337,9 @@ class Sized(nn.Linear):
 )
 def test_sizes_that_follow_from_the_data_are_named(given, named, capsys) -> None:
     train(Sized, (X, Y), model_args=given)
-    assert re.findall("is made with (.*); else set 'model_args'", capsys.readouterr().out) == named
+    assert (
+        re.findall("is built with (.*)[.] To change this, set 'model_args'", capsys.readouterr().out) == named
+    )
 
 
 class Graph:

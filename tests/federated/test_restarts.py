@@ -200,11 +200,11 @@ class TestCheckpointsOfEarlierReleases:
             train(output="run")
         earlier.undo()
         saved = Path("run/model.npz").read_bytes()
-        with pytest.raises(rml.HandlerError, match=r"has saved no weights.*model\.npz as 'start_from'"):
+        with pytest.raises(rml.HandlerError, match=r"saved no weights.*model\.npz as 'start_from'"):
             train(output="run")
         assert Path("run/model.npz").read_bytes() == saved
         shutil.rmtree("run")
-        with pytest.raises(rml.HandlerError, match=r"has saved no weights.*Begin a new run"):
+        with pytest.raises(rml.HandlerError, match=r"saved no weights.*Begin a new run"):
             train(output="run")
         assert not list(Path("run").glob("model.*"))
 

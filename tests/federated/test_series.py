@@ -118,7 +118,9 @@ def test_predict_names_the_row_series_and_time(
     ]
     assert list(map(float, lines[-1]["prediction"].split("|"))) == pytest.approx(answers[-1]["prediction"])
 
-    with pytest.raises(ValueError, match="needs 12 rows of one series without a gap, and the most are 5"):
+    with pytest.raises(
+        ValueError, match="needs 12 rows of one series without a gap, and the longest stretch has 5"
+    ):
         run.predict(both.tail(5))
     with pytest.raises(ValueError, match="no column 'meter'"):
         run.predict(latest.drop(columns="meter"))
@@ -133,7 +135,9 @@ def test_a_stored_model_keeps_clients_apart_and_ignores_the_same_dates(tables: d
     run = federated.train("mlp", "both.csv", by="site", **{**FORECAST, "ignore": ["fault", "time"]})
     for model in (run, federated.load(run)):
         assert [answer["row"] for answer in model.predict(both.tail(13).drop(columns="site"))] == [11, 12]
-        with pytest.raises(ValueError, match="needs 12 rows of one series without a gap, and the most are 8"):
+        with pytest.raises(
+            ValueError, match="needs 12 rows of one series without a gap, and the longest stretch has 8"
+        ):
             model.predict(both[ROWS - 8 : ROWS + 8])
     assert "tested on  572 samples" in str(federated.evaluate(run, "both.csv", by="site", quiet=True))
 
@@ -154,7 +158,7 @@ def test_evaluate_keeps_the_clients_of_the_training_apart(options: dict[str, Any
 
 def test_the_mean_model_of_peers_asks_for_a_client() -> None:
     run = federated.train("mlp", "meters", architecture="gossip", **DETECTION)
-    with pytest.raises(ValueError, match=r"own scales and threshold.*run\.for_client\(NAME\)"):
+    with pytest.raises(ValueError, match=r"own scaling and threshold.*run\.for_client\(NAME\)"):
         run.predict("meters/north.csv")
 
 
@@ -320,7 +324,7 @@ def test_a_model_learns_to_reconstruct_a_table_without_labels(
         (Ridge(), DETECTION, "not an autoencoder"),
         ("trees", {"target": "fault", "window": 3}, "'window' has no effect on trees"),
         (Recurrent, {**FORECAST, "epsilon": 8, "of": "records"}, "a row is in many windows"),
-        (nn.Linear(3, 3), {"target": False, "epsilon": 8, "of": "records"}, "own scales"),
+        (nn.Linear(3, 3), {"target": False, "epsilon": 8, "of": "records"}, "local scaling"),
         ("mlp", {**DETECTION, "metric": "auc"}, "only the test uses"),
         ("mlp", {**DETECTION, "columns": ["load", "fault"]}, "never an input"),
     ],

@@ -60,7 +60,7 @@ def test_a_solver_runs_the_given_rounds_and_returns_the_last(caplog: Any) -> Non
     assert run.result["round"] == 44
     assert largest_error(run.model, *run.data.arrays("train")) < 0.1
     assert not kinds(run)
-    assert "'metric' is measured, but chooses no round" in caplog.text
+    assert "'metric' is reported, but does not select a round" in caplog.text
 
 
 @pytest.mark.parametrize(

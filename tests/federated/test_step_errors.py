@@ -34,6 +34,6 @@ def test_an_error_names_the_option_with_the_wrong_step(option, value, reason):
 
 
 def test_only_steps_that_downloads_accepts_are_suggested_for_it():
-    known = "known are 'half', 'int4', 'int8', 'random-k', 'small', 'tiny', 'top-k', 'zstd'"
+    known = "available: 'half', 'int4', 'int8', 'random-k', 'small', 'tiny', 'top-k', 'zstd'"
     with pytest.raises(ConfigError, match=known):
         federated.train("mlp", "digits", downloads="compressed", quiet=True)

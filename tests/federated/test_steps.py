@@ -147,7 +147,7 @@ def test_a_warning_names_fp16_if_small_clients_lose_their_steps(overflows: bool)
     run = train_in_order(network, clients, precision="fp16", scale_target=False)
     log = (run.folder / "logs.jsonl").read_text()
     assert torch.equal(flat(run.model), flat(network())) == overflows
-    assert log.count("fp16 has skipped most") == overflows
+    assert log.count("fp16 skipped most") == overflows
     assert "learning rate" not in log
 
 

@@ -239,7 +239,7 @@ def test_a_long_stream_with_only_one_reading_never_loses_items_silently(monkeypa
         batches = data.batches("train", len(others))
         assert sorted(numbers_in(batches)) == sorted(numbers_in(batches)) == list(range(360))
     hidden = iter(range(400))
-    with pytest.raises(ValueError, match="would lack its first items"):
+    with pytest.raises(ValueError, match="would miss its first items"):
         list(read([Stream(lambda: hidden)]).batches())
 
 
@@ -274,7 +274,7 @@ def test_a_test_loader_keeps_its_size_unless_batches_of_one_are_useless(loss, gi
     run = train(nn.Linear(4, 1), DataLoader(patients, 16), loss=loss, clients=1, **parts)
     losses = [loss(run.model(x), *targets).item() for x, *targets in DataLoader(patients, used)]
     assert run.result["test_loss"] == pytest.approx(np.mean(losses), rel=1e-5)
-    assert ("has the run's batch size" in (run.folder / "notes.json").read_text()) == (given != used)
+    assert ("uses the run's batch size" in (run.folder / "notes.json").read_text()) == (given != used)
 
 
 def test_plain_tensors_need_no_workers():

@@ -54,7 +54,7 @@ class TwoInputs(nn.Module):
 def test_the_model_overrules_the_guess(model: Any, data: Any, options: dict, told: dict, capsys) -> None:
     guessed = train(model, data, **options)
     task = told.get("task", "classification")
-    assert f"read for {task} since the model" in " ".join(capsys.readouterr().out.split())
+    assert f"assumed to be {task} because the model" in " ".join(capsys.readouterr().out.split())
     expected = train(model, data, **options, **told)
     assert "since the model" not in capsys.readouterr().out
     assert guessed.classes == expected.classes
@@ -101,7 +101,7 @@ def test_a_task_that_does_not_fit_is_not_chosen(model: Any, labels: Any, options
 @pytest.mark.parametrize(("count", "has_note"), [(20, False), (21, True)])
 def test_many_whole_numbers_as_classes_get_a_note(count: int, has_note: bool, capsys) -> None:
     assert len(train("mlp", table(np.arange(120) % count)).classes) == count
-    assert ("else write 'task: regression'" in capsys.readouterr().out) == has_note
+    assert ("To change this, write 'task: regression'" in capsys.readouterr().out) == has_note
 
 
 def test_a_run_that_trains_on_the_guess_keeps_it_with_a_warning(caplog) -> None:

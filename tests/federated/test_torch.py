@@ -45,10 +45,7 @@ def test_the_call_the_file_the_command_and_the_shown_file_train_the_same_model(c
     with importing_from(["."]):
         run = federated.train(load_definition("my_app.CNN"), "photos", clients=10, rounds=5)
     said = capsys.readouterr().out.splitlines()
-    assert (
-        said[0] == "photos      100 images of 2 classes (cat, dog): 70 to train, "
-        "10 to choose the model, 20 to test it"
-    )
+    assert said[0] == "photos      100 images of 2 classes (cat, dog): 70 training, 10 validation, 20 test"
     assert "clients     10, with 7 images each" in said
     assert "my_app.CNN  902 parameters, SGD with lr 0.05, batches of 32, CrossEntropyLoss" in said
     assert pd.DataFrame(run.metrics)["round"].tolist() == [1, 2, 3, 4, 5]
@@ -251,7 +248,7 @@ def test_the_loaders_of_a_flower_app_give_its_model_and_keep_their_test_samples(
         expected += own.weight * (number + 1) / 6
     torch.testing.assert_close(run.model.weight, expected)
     said = capsys.readouterr().out
-    assert "120 to train, 180 to test" in said
+    assert "120 training, 180 test" in said
     assert "trained by one_epoch" in said
     assert "batch_size" not in said
     assert "add 'batch_size: 8'" in dict(read(loaders, clients=3).describe())["note"]

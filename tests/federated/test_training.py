@@ -193,8 +193,8 @@ def test_data_that_were_changed_in_place_are_read_again() -> None:
         ({"model": None}, "'model' is missing"),
         ({"data": "nowhere"}, "there is no folder or file"),
         ({"model": "train.py"}, "pass it as 'script'"),
-        ({"model": SVC}, "cannot go on training"),
-        ({"model": RandomForestClassifier(2)}, "cannot go on training"),
+        ({"model": SVC}, "cannot continue training"),
+        ({"model": RandomForestClassifier(2)}, "cannot continue training"),
         ({"model": make_pipeline(PCA(2), SGDClassifier())}, "PCA may learn something else from the rows"),
         (
             {"model": make_pipeline(MinMaxScaler(), SGDClassifier())},
@@ -202,7 +202,7 @@ def test_data_that_were_changed_in_place_are_read_again() -> None:
         ),
         ({"model": make_pipeline(OneHotEncoder(), SGDClassifier())}, "RoleML encodes the columns"),
         ({"model": make_pipeline(RBFSampler(gamma="scale"), SGDClassifier())}, "RBFSampler may learn"),
-        ({"model": make_pipeline(StandardScaler(), SVC())}, "SVC cannot go on training"),
+        ({"model": make_pipeline(StandardScaler(), SVC())}, "SVC cannot continue training"),
         ({"model": SGDClassifier, "evaluate": lambda *_: 0.5}, "return numbers by name"),
         ({"model": SGDClassifier, "evaluate": lambda *_: {"f2": 0.5}}, "'evaluate' returns no accuracy"),
         (
@@ -367,9 +367,9 @@ def test_files_name_their_clients_in_the_order_of_the_list(files: list[str], nam
 def test_a_warning_about_the_data_is_printed_once(capsys: Any, caplog: Any) -> None:
     Path("t.csv").write_text("x,who,label\n" + "1,p,a\n2,p,b\n1,q,a\n2,q,b\n" * 10 + "1,,a\n")
     assert main(["train", "t.csv", "--by", "who", "--model", "mlp", "--rounds", "1", "-o", "run"]) == 0
-    assert "".join(capsys.readouterr()).count("left out") == 1
+    assert "".join(capsys.readouterr()).count("were dropped") == 1
     assert not [each for each in caplog.records if each.levelname == "WARNING"]
-    assert "left out" in Path("run/outcome.json").read_text()
+    assert "were dropped" in Path("run/outcome.json").read_text()
 
 
 def test_an_error_of_all_clients_is_not_printed_for_each(capsys: Any) -> None:

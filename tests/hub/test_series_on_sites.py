@@ -82,7 +82,7 @@ def test_each_device_measures_its_own_scales_and_threshold(world: Any, capsys: A
     assert json.loads((folder / "run.json").read_text())["result"]["clients.test_auc"] > 0.9
     study = json.loads((world.result(1) / "statistics.json").read_text())
     assert not study["columns"], "the study has asked for no number"
-    with pytest.raises(ValueError, match="own scales and threshold"):
+    with pytest.raises(ValueError, match="own scaling and threshold"):
         federated.load(folder).predict(world.folder / "north-logs")
     world.start("late", PYTHONHASHSEED="1")  # this forces the cold start that a sandbox needs
     for seed, (site, level) in enumerate(LEVELS.items()):

@@ -248,7 +248,7 @@ def first_release_trainer(broken):
 
 def test_a_nan_of_a_trainer_without_train2_is_left_out(run, caplog):
     assert run(trainer=first_release_trainer(np.nan))["w"] == 2 * 1.5
-    assert "left out the result of c3/trainer" in caplog.text
+    assert "dropped the result of c3/trainer" in caplog.text
 
 
 def test_an_infinity_of_a_trainer_without_train2_does_not_become_the_model(run):

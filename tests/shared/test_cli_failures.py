@@ -25,7 +25,7 @@ class Shell(RuntimeCLI):
 def test_only_help_runs_until_a_failed_essential_command_succeeds() -> None:
     shell = Shell("work no", "work yes", "deploy no")
     shell.run()
-    with pytest.raises(CommandLineError, match="'work' was not run, because 'deploy' has failed"):
+    with pytest.raises(CommandLineError, match="'work' was not run, because 'deploy' failed"):
         shell.execute("work yes")
     for line in ("help", "deploy on", "\N{BOM}work 1"):
         shell.execute(line)

@@ -46,7 +46,12 @@ def test_case_and_dashes_are_no_differences() -> None:
     assert nearest("A_B", ["a_bc", "a-b", "a_b"]) == "a-b"
 
 
-@pytest.mark.parametrize(("names", "text"), [("", ""), ("ba", "; known are 'a', 'b'"), ("abc", "")])
+def test_a_long_name_suggests_its_initials() -> None:
+    assert nearest("learning_rate", ["lr", "learning_rule"]) == "lr"
+    assert nearest("Learning-Rate", ["lr", "learning_rate"]) == "learning_rate"
+
+
+@pytest.mark.parametrize(("names", "text"), [("", ""), ("ba", "; available: 'a', 'b'"), ("abc", "")])
 def test_without_a_near_name_only_few_are_listed(names: str, text: str) -> None:
     assert did_you_mean("zzz", names, list_all_up_to=2) == text
 

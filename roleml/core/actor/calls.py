@@ -352,7 +352,7 @@ class Calls:
         for pending in self._mailbox.post(Kind.CONTROL, me, instances, PARAMETERS, channel):
             left_s = None if timeout_s is None else max(0.0, began_s + timeout_s - time.monotonic())
             if not pending.wait(left_s):
-                found.append(TimeoutError(f"{pending} has not answered within {timeout_s} s"))
+                found.append(TimeoutError(f"{pending} did not answer within {timeout_s} s"))
                 continue
             try:
                 names = pending.value()

@@ -269,7 +269,7 @@ class Starting:
         if missing := self.missing():
             with self._ctx.activate():
                 logger.warning(
-                    "%s has waited %g s in vain for %s, and begins its work; start them, or raise %r",
+                    "%s waited %g s for %s, and is starting without them; start them, or raise %r",
                     self._ctx.profile.name,
                     timeout_s,
                     some_of(missing, MOST_NAMES),

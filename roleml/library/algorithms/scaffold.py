@@ -120,7 +120,7 @@ class Scaffold(Algorithm):
                 if getattr(gradient, "is_sparse", False):
                     raise ValueError(
                         f"the gradient of {name!r} is sparse, and the algorithm 'scaffold' corrects all of "
-                        "its rows; make the embedding with sparse=False, or use the algorithm 'fedavg'"
+                        "its rows; create the embedding with sparse=False, or use the algorithm 'fedavg'"
                     )
                 total[name] = total.get(name, 0) + gradient
                 if name in correction:

@@ -258,7 +258,7 @@ class TableServer(Role):
 
         `read` converts an answer, or raises ValueError. With `some`, `at_least` answers are enough.
         """
-        values, reasons = {}, dict.fromkeys(self.members, "it has not answered before the deadline")
+        values, reasons = {}, dict.fromkeys(self.members, "it did not answer before the deadline")
         lost = set()
         messages = dict.fromkeys(self.members, Message({}, payloads))
         some = some and (self.waits or not self.__waits_for_all)  # a restarted client fails once

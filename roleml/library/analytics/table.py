@@ -104,7 +104,7 @@ class ClientTable:
         for name, values in columns.items():
             if values.dtype != object and (np.abs(values) >= LARGEST).any():
                 warn_once(
-                    logger, f"the column {name!r} has values beyond {LARGEST:g}, which count as missing"
+                    logger, f"the column {name!r} has values beyond {LARGEST:g}, which are treated as missing"
                 )
         return columns
 

@@ -123,7 +123,7 @@ class ActivePeer(BasePeer):
                         self._take_counted_turn(observer=turn.source[0])
                 except (Exception, SystemExit) as error:  # noqa: BLE001  # the observer gets it
                     if not turn.cancelled:
-                        self.logger.info("%s pauses, since its turn has failed: %s", self.id, error)
+                        self.logger.info("%s paused because its turn failed: %s", self.id, error)
                         with self._changed:
                             self._error = error
                             self._limits = None
@@ -178,7 +178,7 @@ class ActivePeer(BasePeer):
         with working_for(cost, LEARNING):
             self.turn()
         if not self._answer:
-            raise ValueError(f"{type(self).__name__}.turn has not trained; call self.train_model() in it")
+            raise ValueError(f"{type(self).__name__}.turn did not train; call self.train_model() in it")
         with self._changed:
             counts = {"turns": self._totals["turns"] + 1, "nbytes": self._totals["nbytes"] + cost.nbytes}
             self._totals = {**counts, "answer": self._answer}
@@ -246,7 +246,7 @@ class ActivePeer(BasePeer):
         if push.exception() is None:
             self._wake(has_heard=True)
         else:
-            self.logger.info("%s has not taken the model: %s", peer, push.exception())
+            self.logger.info("%s did not accept the model: %s", peer, push.exception())
 
     # for the observer
 
@@ -261,8 +261,8 @@ class ActivePeer(BasePeer):
         if not is_stopping(self.base):
             with self.ctx.activate():
                 self.logger.warning(
-                    "%s has started during a run, and takes no turn until the observer asks for one; "
-                    "check that the observer is running",
+                    "%s started during a run, and takes no turn until the observer asks for one; check that "
+                    "the observer is running",
                     self.id,
                 )
 
@@ -290,7 +290,7 @@ class ActivePeer(BasePeer):
         if start["run"] != self.run:
             if self._totals["turns"] and self.run not in start.get("known_runs", ()):
                 self.logger.warning(
-                    "%s drops its model after %d turns, since the observer has begun a new run. To continue "
+                    "%s drops its model after %d turns, because the observer started a new run. To continue "
                     "a run after a restart, the observer needs --checkpoint and --resume",
                     self.id,
                     self._totals["turns"],

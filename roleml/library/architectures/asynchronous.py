@@ -37,8 +37,7 @@ class Async(Architecture):
     buffer: Annotated[
         int | None,
         Option(
-            "the number of updates for a step of the server; by default half of 'concurrency', and at "
-            "most 10",
+            "the number of updates per server step; by default half of 'concurrency', and at most 10",
             minimum=1,
         ),
     ] = None
@@ -53,7 +52,7 @@ class Async(Architecture):
         Option("an update that is s steps old has the weight 1 / (1 + s) ** staleness_power", minimum=0),
     ] = 0.5
     max_staleness: Annotated[
-        int | None, Option("updates that are more steps old than this are dropped", minimum=0)
+        int | None, Option("updates older than this many server steps are dropped", minimum=0)
     ] = None
     rate: Annotated[float, Option("the server's learning rate", above=0)] = 1.0
     next_model: Annotated[
@@ -68,7 +67,7 @@ class Async(Architecture):
         "secure-sum": "a sum would hide the staleness of each update",
         "downloads": "each client starts from another version of the model",
         "quorum": "its server steps after as many updates as its option 'buffer' says",
-        "script": "only the architecture server leads scripts",
+        "script": "only the architecture 'server' can run scripts",
     }
 
     def sizes(self, clients: int, per_round: int | float | None, least: int) -> tuple[int, int, int]:
@@ -113,8 +112,8 @@ class Async(Architecture):
         least = least_models(setup.options.get("merger"))
         each, concurrency, buffer = self.sizes(len(setup.clients.names), setup.per_round, least)
         return (
-            f"{concurrency} train at a time, and the server steps after {counted(buffer, 'update')}; a round "
-            f"has {each}"
+            f"{counted(concurrency, 'client')} training at a time, a server step every "
+            f"{counted(buffer, 'update')}, {counted(each, 'update')} per round"
         )
 
 

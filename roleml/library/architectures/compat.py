@@ -49,7 +49,7 @@ class CompatiblePeer(ActivePeer):
             try:
                 self.call(peer, "receive", payloads={"update": self._packed_params()})
             except RoleInteractionError as error:
-                self.logger.info("%s has not taken the model: %s", peer, error)
+                self.logger.info("%s did not accept the model: %s", peer, error)
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         added = {"age": 0, "details": {}, "totals": NO_TURNS}
@@ -76,7 +76,7 @@ class CompatibleObserver(RoundObserver, TurnObserver):
                 super()._listen(this)
             except _NoLoopError as error:
                 self.logger.warning(
-                    "%s has a RoleML before 1.0.0 or a subclass of gossip.Peer, so the observer starts "
+                    "%s runs RoleML older than 1.0.0 or a subclass of gossip.Peer, so the observer starts "
                     "each turn and gets each model, and the peers pause without it",
                     error,
                 )

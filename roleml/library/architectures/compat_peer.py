@@ -100,7 +100,7 @@ class ReleasedPeer(OfferingPeer):
             else:
                 push.result()
         except RoleInteractionError as error:
-            self.logger.info("%s has not taken the model: %s", peer, error)
+            self.logger.info("%s did not accept the model: %s", peer, error)
 
     @Task(expand=True, self_contained=True)
     def deliver(self, caller: RoleInstanceID, update: Any) -> None:

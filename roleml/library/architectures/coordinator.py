@@ -44,8 +44,8 @@ _LONGEST_PAUSE_S = 64.0
 #: The deadline doubles with each attempt that all clients miss. After so many, it begins again.
 _MOST_DOUBLINGS = 12
 _DEADLINE_DOUBLED = (
-    "too few clients have met 'deadline_s', so a round is repeated with twice the time; "
-    "make 'deadline_s' larger, or 'at_least' smaller"
+    "too few clients answered within 'deadline_s', so the round is repeated with twice the time; raise "
+    "'deadline_s', or lower 'at_least'"
 )
 
 
@@ -420,8 +420,8 @@ class Coordinator(BaseCoordinator):
         had_enough = not offline or len(this.asked) >= self.aggregation.fewest_updates()
         if shortfall and had_enough and not this.number:
             raise ValueError(
-                f"the first round of {type(self).__name__} has merged no update: {shortfall}. "
-                "Give 'train_groups' larger groups, or remove the merger"
+                f"the first round of {type(self).__name__} merged no update: {shortfall}. Give "
+                "'train_groups' larger groups, or remove the merger"
             )
         if shortfall or self._round_runner.participation.options():
             this.lost |= offline

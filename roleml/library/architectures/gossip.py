@@ -129,8 +129,8 @@ class Gossip(Serverless):
         else:
             does = "passes its model to a neighbour"
         if self.by_age:
-            does += ", with weights by age"
-        return f"peers on {where}; each trains, and {does}; the result is their mean model"
+            does += ", weighted by model age"
+        return f"peers on {where}; each trains and {does}; the result is their mean model"
 
     def _observer_role(self, setup: Setup, **options: Any) -> dict[str, Any]:
         return GossipObserver.configured(setup, in_rounds=self.mode == "rounds", **options)

@@ -32,7 +32,7 @@ class AgeingPeer(BasePeer):
         for peer, model in models.items():
             age = model.get("age")
             if not isinstance(age, int | float) or not 0 <= age < math.inf:
-                self.logger.warning("the model of %s is left out, since its age is %r", peer, age)
+                self.logger.warning("the model of %s was ignored because its age is %r", peer, age)
             elif age:
                 ages[peer] = age
         merged = self.average({peer: models[peer] for peer in ages}, ages, self.age)

@@ -135,7 +135,8 @@ class Hierarchy(Architecture):
     steps: Annotated[
         int | Sequence[int],
         Option(
-            "the merges of an aggregator for each of its answers; a list has a number for each level",
+            "the number of rounds that an aggregator merges before it reports upwards; a list gives one "
+            "number per level",
             minimum=1,
         ),
     ] = 1
@@ -144,7 +145,7 @@ class Hierarchy(Architecture):
     reasons = {
         "server-algorithm": "it needs the answers of all clients at one server",
         "noise": "the aggregators see and hand out models before the server could add noise",
-        "script": "only a single server leads scripts",
+        "script": "only a single server can run scripts",
     }
 
     def __post_init__(self) -> None:
@@ -244,7 +245,7 @@ class Hierarchy(Architecture):
         levels = ", then ".join([counted(counts[0], "aggregator"), *map(str, counts[1:])])
         if setup.per_round is not None:
             levels += (
-                ", each of the lowest with its own cohort" if counts[1:] else ", each with its own cohort"
+                ", each lowest-level one with its own cohort" if counts[1:] else ", each with its own cohort"
             )
         return f"{levels}; the server merges " + ("in each round" if every == 1 else f"every {every} rounds")
 

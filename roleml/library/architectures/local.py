@@ -46,7 +46,7 @@ class Local(Architecture):
         **dict.fromkeys(FEATURES.keys() - supports, "no client uses the updates of another"),
         "per-round": "each client trains in each round",
         **dict.fromkeys(("quorum", "wait-for-lost"), "no client waits for another"),
-        "script": "only a server leads scripts",
+        "script": "only a server can run scripts",
     }
 
     def round_shape(self) -> RoundShape:
@@ -69,4 +69,4 @@ class Local(Architecture):
         }
 
     def describe(self, setup: Setup) -> str:
-        return "each client trains alone; the metrics are means over the clients' own models"
+        return "each client trains alone; the metrics are averaged over the local models"

@@ -118,8 +118,8 @@ class PeerObserver(Observer):
         missing = sorted(peer.actor_name for peer in self._unseen if trainer_of(peer) not in self.models())
         if missing:
             self.logger.warning(
-                "the mean model and the scores lack %d of the peers that have trained, such as %s, which "
-                "was offline or in its first training at each measurement up to the chosen round",
+                "the mean model and the scores exclude %d of the peers that trained, such as %s, which was "
+                "offline or still in its first turn at every evaluation up to the chosen round",
                 len(missing),
                 missing[0],
             )

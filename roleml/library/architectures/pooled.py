@@ -34,7 +34,7 @@ class Pooled(Architecture):
     supports = frozenset({"records"})
     reasons = {
         **dict.fromkeys(FEATURES.keys() - supports, "one trainer has all data, and sends no updates"),
-        "script": "only a server leads scripts",
+        "script": "only a server can run scripts",
     }
 
     def round_shape(self) -> RoundShape:

@@ -35,7 +35,7 @@ class Server(Architecture):
         names = setup.clients.names
         if isinstance(share, float) and names is not None and not share_of(len(names), share):
             raise option_error(
-                "per_round", f"is {share}, which is none of {len(names)} clients; write 1 or more"
+                "per_round", f"is {share}, which selects none of the {len(names)} clients; write 1 or more"
             )
         for_krum = _answers_for_krum(setup)
         quorum = {"at_least": for_krum} if for_krum else {}

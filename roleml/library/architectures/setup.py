@@ -53,7 +53,9 @@ class Setup:
         role = {**self.client_role, "callers": callers[0] if len(callers) == 1 else list(callers)}
         if role_class is not None:
             if self.uses & {"records", "script"}:
-                raise ValueError("its own trainer cannot replace that of 'script' or 'of: records'")
+                raise ValueError(
+                    "its own trainer cannot replace the one that 'script' or 'of: records' needs"
+                )
             role["class"] = self.role(role_class)["class"]
         if model_args:
             model = copy.deepcopy(role["impl"]["model"])

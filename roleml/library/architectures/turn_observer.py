@@ -177,7 +177,7 @@ class TurnObserver(PeerObserver):
         peers = len(self.peers.all().union(self._counted_turns))
         if turns > (progress.rounds_done + 1) * peers:
             self.logger.warning(
-                "the peers have taken %d turns instead of %d, since they went on without the observer",
+                "the peers took %d turns instead of %d, because they continued without the observer",
                 turns,
                 progress.rounds_done * peers,
             )

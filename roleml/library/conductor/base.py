@@ -239,7 +239,7 @@ class Conductor(Role, Runnable):
             self.logger.warning("cannot deploy the roles of %s again: %s", member.actor_name, error)
         else:
             if repeated:
-                self.logger.info("deployed the roles of %s again, as it has restarted", member.actor_name)
+                self.logger.info("deployed the roles of %s again, because it restarted", member.actor_name)
 
     @MemberHandler(DEPLOYED, "joined")
     def on_actor_followed(self, member: RoleInstanceID, _: MemberChange) -> None:

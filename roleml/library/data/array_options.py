@@ -79,7 +79,7 @@ def _assign_clients(source: Source, owners: Array) -> None:
         raise option_error("by", f"is empty in all {source.noun} for training; give them a client")
     if lacks_client.any():
         source.parts[lacks_client] = LEFT_OUT
-        source.warnings.append(f"{lacks_client.sum():,} {source.noun} are left out, as they have no client")
+        source.warnings.append(f"{source.noun} with no client were dropped ({lacks_client.sum():,} in total)")
 
 
 def _names_for(option: str, options: DataOptions, source: Source, pieces: Sequence[Piece]) -> Array:

@@ -66,7 +66,7 @@ def baseline_of(data: Data, part: str, model: Any = None) -> Baseline | None:
     if is_image_shape(data.targets.shape):  # all pixels are one column, as in the scores of the model
         errors = errors.reshape(-1, 1)
     scores |= {"mae": np.abs(errors).mean(), "rmse": np.sqrt(np.square(errors).mean(axis=0)).mean()}
-    return Baseline("the mean of the training part", {name: float(score) for name, score in scores.items()})
+    return Baseline("the mean of the training set", {name: float(score) for name, score in scores.items()})
 
 
 def _baseline_of_series(data: SeriesData, part: str) -> Baseline | None:
@@ -93,7 +93,7 @@ def _baseline_of_images(data: Data, part: str, one_hot_axis: int | None) -> Base
         return None
     if data.schema.task == "regression":
         error = counts.error_of_mean_image(data.indices("train"), data.indices(part))
-        return Baseline("the mean of the training part (an estimate)", {"rmse": error})
+        return Baseline("the mean of the training set (an estimate)", {"rmse": error})
     trained, tested = (counts.channel_means(data.indices(name)).mean(axis=0) for name in ("train", part))
     if one_hot_axis is None:
         accuracy = float(np.where(trained > 0.5, tested, 1 - tested).mean())

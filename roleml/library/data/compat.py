@@ -128,7 +128,7 @@ def decisions_of_held_out_files(reading: Mapping[str, Any], checksum: str | None
     warn_once(
         logger,
         "this run began with the files of 'test' or 'validation' among its training data, and continues so. "
-        "Its scores are too good; a new run takes these files out",
+        "Its scores are too optimistic; a new run excludes these files from training",
     )
     return decisions
 
@@ -333,7 +333,7 @@ def _draw_sample_order(datasets: list[Any]) -> Array:
             drawn = list(positions)
         if len(set(drawn)) < len(drawn) or not positions.keys() >= set(drawn):
             raise ValueError(
-                "an earlier version drew the samples of a loader once, with repetitions, so its test part "
+                "an earlier version drew the samples of a loader once, with repetitions, so its test set "
                 "may have copies of training samples"
             )
         order += [positions[index] for index in drawn]

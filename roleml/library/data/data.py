@@ -265,7 +265,7 @@ def _decode_stored_decisions(text: str | None, source: Any) -> Mapping[str, Any]
         raise option_error(STORED_DECISIONS, "is for continued simulations, and a site divides its own data")
     if isinstance(source, Data):
         raise ValueError(  # noqa: TRY004  # the type is right, and the content is not
-            "the data that you have read have other columns, samples or parts than it began with; pass the "
-            "source itself, without 'read'"
+            "the data that you have read differ in their columns, samples or splits from the data that it "
+            "began with; pass the source itself, without 'read'"
         )
     return decisions_from_text(text)

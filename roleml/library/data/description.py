@@ -13,7 +13,7 @@ from roleml.library.data.common.strings import some
 from roleml.library.data.splits.parts import Parts
 from roleml.library.data.splits.targets import Targets
 
-_PURPOSES = ("to train", "to choose the model", "to test it")
+_PURPOSES = ("training", "validation", "test")
 _MAX_CLIENTS = 20
 _MAX_CLASSES = 40
 
@@ -40,10 +40,13 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
             amount = f"{client_sizes[0]:,} to {client_sizes[-1]:,}"
         lines.append(("clients", f"{len(client_sizes):,}{names}, with {amount} {source.noun} each"))
     if parts.empty:
-        lines.append(("left out", f"{some(parts.empty, 5)}, without usable {source.noun}"))
+        lines.append(("excluded", f"{some(parts.empty, 5)} (no usable {source.noun})"))
     if parts.held_out:
         lines.append(
-            ("held out", f"{len(parts.held_out):,} more ({some(parts.held_out, 5)}), which do not train")
+            (
+                "held out",
+                f"{len(parts.held_out):,} more ({some(parts.held_out, 5)}), used only for evaluation",
+            )
         )
     if schema.target:
         if len(schema.target_mean) == 1:
@@ -68,8 +71,8 @@ def _describe_task(schema: Schema) -> str:
         return " to reconstruct"
     if schema.task == "regression":
         if schema.outputs == 1:
-            return " with a number to predict"
-        return " with numbers to predict"
+            return " with a numeric target"
+        return " with numeric targets"
     return ""
 
 
@@ -100,7 +103,7 @@ def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
         titles = ["."] * heights.shape[1]
         title = some(targets.classes, 5)
     if targets.task == "regression":
-        title = "low to high"
+        title = "target, from low to high"
     lines = [("client", f"{'samples':>9}  {title}")]
     for (name, share), row in zip(shares.items(), heights, strict=True):
         bars = (" " * shows_names).join(

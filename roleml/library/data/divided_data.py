@@ -204,8 +204,8 @@ class Data:
             if part == "train":
                 hint = ""
             else:
-                hint = f"; add '{part}: 0.1' to the options of all parts"
-            raise ValueError(f"{self.name} has no {self.source.noun} in the part {part!r}{hint}")
+                hint = f"; add '{part}: 0.1' to the options of all splits"
+            raise ValueError(f"{self.name} has no {self.source.noun} in the split {part!r}{hint}")
 
     @property
     def _is_at_site(self) -> bool:
@@ -467,8 +467,8 @@ class Data:
     def batch_notes(self) -> list[str]:
         """A note for each part that does not keep the batch size of its loader."""
         return [
-            f"the part {part!r} has the run's batch size, since its loader's batches of one fail or give a "
-            "constant loss; else give that loader a batch_size"
+            f"the split {part!r} uses the run's batch size, because its loader's batches of one sample fail "
+            "or give a constant loss. To choose another size, give that loader a batch_size"
             for part in self.rebatched_parts
         ]
 

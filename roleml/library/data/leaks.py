@@ -65,9 +65,8 @@ def find_leaks(source: Source, targets: Targets, parts: Parts, options: DataOpti
     share = duplicate_fraction(source, targets.y, train, held_out)
     if share:
         notes.append(
-            f"{share:.0%} of the {source.noun} for testing and validation are copies of training "
-            f"{source.noun}, so the score is too good; remove the copies, or name a column that they share "
-            "as 'group'"
+            f"{share:.0%} of the test and validation {source.noun} are copies of training {source.noun}, so "
+            "the score is too optimistic; remove the copies, or name a column that they share as 'group'"
         )
     return notes + _overlap_notes(source, parts)
 
@@ -82,8 +81,8 @@ def _overlap_notes(source: Source, parts: Parts) -> list[str]:
     for part in ("test", "validation"):
         if overlaps_training(source, train, parts.indices(part)):
             return [
-                f"neighbouring {source.noun} are overlapping windows, and the split is random, so the {part} "
-                f"score is too good; {remedy}"
+                f"neighbouring {source.noun} are overlapping windows, and the split is random, so the "
+                f"{part} score is too optimistic; {remedy}"
             ]
     return []
 
@@ -136,12 +135,12 @@ class _LeakSearch:
         if identifier and self._rows is not None:
             groups = groups_in(self._rows.table, [identifier])
             if self._has_own_test:
-                remedy = "pass the data as one part, and"
+                remedy = "pass the data unsplit, and"
             else:
                 remedy = "to keep them together,"
             note = (
-                f"rows with the same {identifier!r} are in several parts, so the test score says little "
-                f"about new ones; {remedy} write 'group: {identifier}'"
+                f"rows with the same {identifier!r} appear in more than one split, so the test score says "
+                f"little about unseen ones; {remedy} write 'group: {identifier}'"
             )
             if identifier in self._inputs and not is_group_name(identifier):
                 note += f", or 'ignore: [{identifier}]' if it is a code for the target"
@@ -159,15 +158,15 @@ class _LeakSearch:
         if counters:
             name = counters[0]
             yield (
-                f"the column {name!r} counts the rows, so the model can learn their order; write 'ignore: "
-                f"[{some(counters)}]', or 'time_column: {name}' if it is a time"
+                f"the column {name!r} looks like a row number, so the model can learn the order of the "
+                f"rows; write 'ignore: [{some(counters)}]', or 'time_column: {name}' if it is a time"
             )
         dates = [name for name, values in columns.items() if self._is_timestamp_column(name, values)]
         if dates and not self._options.time_column and not self._has_own_test:
             name = dates[0]
             yield (
-                f"the parts ignore the order of the dates in {name!r}, so the model learns from the future; "
-                f"to test on the latest rows, write 'time_column: {name}'"
+                f"the split ignores the dates in {name!r}, so the model trains on rows that are later than "
+                f"its test rows; to test on the latest rows, write 'time_column: {name}'"
             )
         reported = {identifier, *counters}
         revealing = [
@@ -182,7 +181,10 @@ class _LeakSearch:
                 remedy = "remove it"
             subject = "each of the columns" if len(revealing) > 1 else "the column"
             which = f"{subject} {some(map(repr, revealing), 3)}"
-            yield f"{which} alone gives the target away; if new rows will not have it, {remedy}"
+            yield (
+                f"{which} alone predicts the target, which suggests a leak; if new rows will not have it, "
+                f"{remedy}"
+            )
 
     def _independent_rows(self, rows: Array, groups: Array | None) -> Array:
         """Keep one row index per group if the target is nearly constant within groups, and else all `rows`.

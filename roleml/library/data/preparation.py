@@ -145,7 +145,7 @@ class Preparation:
             if self.of_files and (x.ndim != 4 or x.shape[1] != channels):
                 raise ValueError(
                     f"the array has the shape {x.shape}, which is not (images, channels, height, width); "
-                    "pass files or images of Pillow, which are scaled as in training"
+                    "pass files or Pillow images, which are scaled as in training"
                 )
             yield transform(x)
 
@@ -204,7 +204,7 @@ class Preparation:
         if error:
             raise ValueError(error)
         if isinstance(source, WindowSource) and source.has_unanswered_end():
-            warn_once(logger, "the latest rows of a series follow a gap, and are too few for an answer")
+            warn_once(logger, "the latest rows of a series follow a gap, and are too few for a prediction")
         return source
 
     def _as_table(self, samples: Any) -> Any:

@@ -300,7 +300,7 @@ def read_for_prediction(reader: Any, path: str | os.PathLike[str]) -> Any:
     """Return the samples that a user's reader finds at a path. Raise ValueError if it splits them."""
     first, *others = _read_with(reader, Piece(path))
     if others:
-        raise option_error("reader", "returns several parts; call it yourself, and pass one of them")
+        raise option_error("reader", "returns several splits; call it yourself, and pass one of them")
     return first.content
 
 
@@ -320,7 +320,7 @@ def _call_reader(reader: Any, path: Path) -> Any:
             note_broken_files(error)
             raise
     if samples is None:
-        raise option_error("reader", "has returned None; let it return a dataset, a loader or arrays")
+        raise option_error("reader", "returned None; make it return a dataset, a loader or arrays")
     return samples
 
 
@@ -385,7 +385,7 @@ def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
         inner = inner or [Piece(each, client or name_of(name), part) for name, each in content.items()]
         others = content.keys() - parts.keys()
         if parts and others:
-            warnings.append(f"left out, as these are not names of parts: {some(sorted(others))}")
+            warnings.append(f"ignored because these are not split names: {some(sorted(others))}")
     elif isinstance(content, list | tuple) and _is_xy_pair(content):
         yield piece if isinstance(content, NpzPair) else Piece(tuple(content), client, part)
         return
@@ -413,7 +413,7 @@ def _pieces_of_data_module(piece: Piece, options: DataOptions) -> list[Piece]:
     loaders = loaders_of(piece.content)
     if piece.part is not None:
         if piece.part not in loaders:
-            raise ValueError(f"{type(piece.content).__name__} has no loader for the part {piece.part!r}")
+            raise ValueError(f"{type(piece.content).__name__} has no loader for the split {piece.part!r}")
         return [piece._replace(content=loaders[piece.part])]
     for split in ("validation", "test"):
         if not isinstance(getattr(options, split), int | float | None):
@@ -677,7 +677,7 @@ def _expand_folder(root: Path, options: DataOptions, warnings: list[str]) -> lis
             if tables and options.by is None and not options.classes:
                 warnings.append(
                     f"the folders of {root} are the classes, and {some(tables, 3)} is not used; if it has "
-                    "the labels, name their column in 'target', or else list the 'classes'"
+                    "the labels, name their column in 'target'. Otherwise, list the 'classes'"
                 )
             return [Piece(root)]
         if tables and len(images) >= 10 * len(tables) and not options.columns:
@@ -694,7 +694,7 @@ def _expand_folder(root: Path, options: DataOptions, warnings: list[str]) -> lis
     placed_tables = detect_splits(paths)
     unused = set(tables) - {entry.file for entry in placed_tables}
     if unused:
-        warnings.append(f"left out, as these files do not belong to a part: {some(sorted(unused))}")
+        warnings.append(f"ignored because these files belong to no split: {some(sorted(unused))}")
     depth = None if options.by == "file" else 1
     clients = ["/".join(entry.names[:depth]) or None for entry in placed_tables]
     training = {

@@ -185,7 +185,7 @@ class SeriesData(Data):
             for part in ("validation", "test"):
                 if not all(self.source.owners[self.parts.indices(part)]):
                     raise ValueError(
-                        f"each client has its own scales, but some rows of the {part} set have no client; "
+                        f"each client has its own scaling, but some rows of the {part} set have no client; "
                         "pass a file for each client, or name a column as 'by'"
                     )
         owners = np.zeros(len(self.source.parts), np.int32)

@@ -77,8 +77,8 @@ class AggregateProtocol:
         if merged is not None:  # else nobody has samples
             if non_finite_names(merged) - non_finite_names(params):
                 raise RuntimeError(
-                    f"the merged model of round {this.shown} has values that are not finite numbers, so the "
-                    "training of a client has diverged; use a smaller learning rate"
+                    f"the merged model of round {this.shown} has values that are not finite numbers, so a "
+                    "client's training diverged; use a smaller learning rate"
                 )
             role.model().set_params(
                 aggregation.after(this, merged, {}, len(aggregation.pool.all()), self._roles)

@@ -342,8 +342,8 @@ class FLCoordinator(CompressingCoordinator):
         self._merging.describe(self.model())
         if self.dataset.implemented and self.algorithm.partial is True and not self.evaluate_every:
             self.logger.warning(
-                "the server does not test the model: with the algorithm %s, the clients keep a part of it. "
-                "Test it there, with 'evaluate_every'",
+                "the server does not evaluate the model: with the algorithm %s, the clients keep some of "
+                "its layers. To evaluate it on the clients, set 'evaluate_every'",
                 self.algorithm.spec["type"],
             )
         if self.min_clients is not None or not self._waits:

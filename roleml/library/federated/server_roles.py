@@ -112,7 +112,7 @@ class ServerRoles:
                 role.require(
                     self.selects_by(name),
                     f"{role.id} has 'sampling: poisson', or noise in 'updates'. It needs a selector that "
-                    f"selects clients as it is told; that of this actor lacks the argument {name!r}",
+                    f"selects clients as it is told; this actor's selector lacks the argument {name!r}",
                 )
         elif self.decides_number:
             is_one_client = wanted == 1 and not isinstance(wanted, float)  # the share 1.0 is all clients

@@ -15,7 +15,7 @@ from roleml.library.frameworks.trial import Trial
 from roleml.library.models.arrays import as_array
 
 STANDARDISED = (
-    "the table's numbers are standardised; if the model expects the real ones, write 'normalize: false'"
+    "the table's numbers are standardised; if the model expects the raw values, write 'normalize: false'"
 )
 
 
@@ -51,6 +51,6 @@ def double_scaling_warnings(trial: Trial, untrained: Iterator[Any]) -> Iterator[
     constants = [as_array(each).ravel() for each in untrained if np.prod(each.shape) == len(columns)]
     if any((abs(each - scale) < deviation / 2).all() for each in constants for scale in telling):
         yield (
-            "the table's numbers are standardised, and the model standardises them again with the scales of "
-            "the real ones; write 'normalize: false'"
+            "the table's numbers are standardised, and the model standardises them again with statistics of "
+            "the raw values; write 'normalize: false'"
         )

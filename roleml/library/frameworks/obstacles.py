@@ -88,7 +88,7 @@ def obstacle_to_keras(trial: Trial) -> str | None:
     if trial.rounds.fit_takes_optimizer:
         return "the parameter 'optimizer' of 'fit'"
     if _is_of_torch(options.loss) or _is_of_torch(value_at(options.optimizer, "type") or options.optimizer):
-        return "a 'loss' or 'optimizer' that is not of Keras"
+        return "a 'loss' or 'optimizer' that is not from Keras"
     if trial.starts_from_safetensors:
         return "the torch weights of 'start_from'"
     algorithm = trial.rounds.algorithm_with_hooks

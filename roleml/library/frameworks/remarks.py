@@ -30,20 +30,20 @@ def target_scaling_notes(
         return
     if scales and framework.has_own_loop:
         yield (
-            "the model learns standardised numbers, so the metrics of its training are in that unit, "
-            "unlike its tests and predictions; else write 'scale_target: false'"
+            "the model learns a standardised target, so its training metrics are in standardised units, "
+            "unlike its evaluations and predictions. To turn this off, write 'scale_target: false'"
         )
     if framework.has_own_loop or trial.is_raw or trial.earlier is not None:
         return
     if scales:
         yield (
-            "the model learns standardised numbers, and its outputs are converted back; if it is trained "
+            "the model learns a standardised target, and its outputs are converted back; if it is trained "
             "already, or scales its own outputs, write 'scale_target: false'"
         )
     elif "scale" not in arguments and not custom_training_option(trial):
         yield (
             "the model predicts the target already, or scales its own outputs, so RoleML does not scale "
-            "them; otherwise write 'scale_target: true'"
+            "them. If that is wrong, write 'scale_target: true'"
         )
 
 
@@ -54,12 +54,15 @@ def guess_notes(trial: Trial, framework: Framework, arguments: Arguments, model:
         f"{name}={size}" for name, size in (arguments.get("arguments") or {}).items() if name not in written
     ]
     if sizes:
-        yield f"the model is made with {', '.join(sizes)}; else set 'model_args'"
+        yield f"the model is built with {', '.join(sizes)}. To change this, set 'model_args'"
     if getattr(model, "predicts_one_class", False):
         if trial.schema.classes:
-            yield "the labels are one-hot, so the model predicts one class; else set 'task'"
+            yield "the labels are one-hot, so the model predicts one class. To change this, set 'task'"
         else:
-            yield "the model predicts shares, like the labels; else write 'task: classification'"
+            yield (
+                "the model predicts probabilities, like the labels. To predict one class, write 'task: "
+                "classification'"
+            )
         return
     yield from _one_hot_notes(trial.data)
     yield from framework.notes(trial, arguments, model)

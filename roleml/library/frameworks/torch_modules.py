@@ -243,13 +243,18 @@ class Torch(Framework):
         if findings["match"] is None:
             yield "the outputs are not one prediction for each label, so they have no scores; see 'evaluate'"
         elif findings["match"] == "classes-last":
-            yield "the scores take the last dimension of the outputs for the classes; else use 'evaluate'"
+            yield (
+                "the scores treat the outputs' last dimension as the classes. To change this, pass 'evaluate'"
+            )
         elif findings.get("link") == "softmax" and trial.schema.task == "multilabel":
-            yield "the scores take each class with a softmax above 0.5; else use 'evaluate'"
+            yield (
+                "the scores count a class as predicted if its softmax is above 0.5. To change this, pass "
+                "'evaluate'"
+            )
         elif findings["match"] == "each" and trial.schema.task != "regression":
             kind = "probability" if findings["last"] == "Sigmoid" else "logit"
             if trial.options.loss is not None and type(model.criterion).__name__ != "BCELoss":
-                yield f"the scores take each output for a {kind}; else use 'evaluate'"
+                yield f"the scores treat each output as a {kind}. To change this, pass 'evaluate'"
 
     def needed_features(self, arguments: Mapping[str, Any]) -> list[str]:
         findings = self.findings(arguments)

@@ -174,7 +174,7 @@ class Trial:
         """Raise ValueError if the inputs of the training data are strings, for a model that needs numbers."""
         if self.has_texts:
             raise option_error(
-                "model", "needs numbers, and the data are texts; use a pretrained model of Hugging Face"
+                "model", "needs numbers, and the data are texts; use a pretrained Hugging Face model"
             )
 
     def factory_arguments(self, factory: Any) -> Arguments:

@@ -59,7 +59,7 @@ class ArrayDictSum:
                 raise TypeError(f"cannot merge {name!r}: it holds {array.dtype}, not real numbers")
             if not self._empty and array.shape != self._sums[name].shape:
                 raise ValueError(
-                    f"cannot merge {name!r}: its shape is {array.shape}, but that of the first value is "
+                    f"cannot merge {name!r}: its shape is {array.shape}, but the first value's is "
                     f"{self._sums[name].shape}"
                 )
         if self._empty:

@@ -56,8 +56,8 @@ class RobustMerger(ValueMerger[Model, dict[str, Any]]):
                 raise KeyError(f"cannot merge: {name!r} is missing, which the first model had")
             if arrays[name].shape != array.shape:
                 raise ValueError(
-                    f"cannot merge {name!r}: its shape is {arrays[name].shape}, but that of the first model "
-                    f"is {array.shape}"
+                    f"cannot merge {name!r}: its shape is {arrays[name].shape}, but the first model's is "
+                    f"{array.shape}"
                 )
         self._models.append(arrays)
 

@@ -71,13 +71,14 @@ def set_saved_params(model: Any, saved: dict[str, Any], origin: str, *, complete
     if complete:
         for name in expected:
             if name not in saved and is_numeric(expected[name]):
-                raise ValueError(f"{origin} is of another model: it has no {name!r}")
+                raise ValueError(f"{origin} belongs to a different model: it has no {name!r}")
     expected = {**first_frozen_values(model), **expected}  # the run may have changed frozen weights
     if expected:
         for name, value in saved.items():
             if name not in expected or np.shape(expected[name]) != np.shape(value):
                 raise ValueError(
-                    f"{origin} is of another model: this one has no {name!r} of shape {tuple(value.shape)}"
+                    f"{origin} belongs to a different model: this one has no {name!r} of shape "
+                    f"{tuple(value.shape)}"
                 )
             saved[name] = as_like(as_array(value), expected[name])
     if isinstance(params, Mapping):

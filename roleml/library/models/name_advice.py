@@ -45,7 +45,7 @@ def model_name_advice(name: str, folder: Path) -> str:
     estimator = _similar_sklearn_estimator(_normalise_name(_ESTIMATORS.get(normalised, normalised)))
     if estimator:
         return f"write {estimator}"
-    return f"try 'mlp' or 'trees', write 'owner/name' for a model of Hugging Face, or {_OWN_CLASS_ADVICE}"
+    return f"try 'mlp' or 'trees', write 'owner/name' for a Hugging Face model, or {_OWN_CLASS_ADVICE}"
 
 
 def _normalise_name(name: str) -> str:

@@ -48,9 +48,8 @@ def read_client_weights(
     actors = stored_clients(folder, names)
     if file is None or not actors:
         raise ValueError(
-            f"the run in {folder} has no models of single clients. A complete simulation has them if its "
-            f"algorithm has personal models, and with gossip or local; noise rules out personal models. "
-            f"On real sites, "
+            f"the run in {folder} has no per-client models. A complete simulation has them if its algorithm "
+            "has personal models, and with gossip or local; noise rules out personal models. On real sites, "
             f"{WHERE_SITES_KEEP_MODELS}"
         )
     actor = actors.get(client) or _numbered_actor(client, names, numbers)
@@ -58,7 +57,7 @@ def read_client_weights(
         is_numbered = re.fullmatch(r"client\d+", client)  # a similar name is another client, and no typo
         hint = "" if is_numbered else did_you_mean(client, actors, list_all_up_to=0)
         raise ValueError(
-            f"the run in {folder} has no model of the client {client!r}, only those of {some(actors)}{hint}"
+            f"the run in {folder} has no model for the client {client!r}, only for {some(actors)}{hint}"
         )
     with np.load(file) as arrays:
         return {key.partition("/")[2]: arrays[key] for key in arrays.files if key.startswith(f"{actor}/")}

@@ -157,7 +157,7 @@ def _values_by_sample(model: Any, classes: list[str], inputs: Batches, labelled:
 def _values_of_batch(outputs: Array, y: Array, task: str, labels: Array) -> Array:
     """Return each sample's mean absolute error, or the share of its labels that are predicted correctly."""
     if np.isnan(outputs).any():
-        raise ValueError("the comparison with the model in use has failed, since a model's output is NaN")
+        raise ValueError("the comparison with the model in use failed because a model's output is NaN")
     if task == "classification" and outputs.size == y.size:  # one output, for the second class
         outputs = np.stack([1 - outputs.reshape(y.shape), outputs.reshape(y.shape)], axis=1)
     if task == "classification":

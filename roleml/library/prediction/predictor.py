@@ -37,7 +37,7 @@ from roleml.shared.suggestions import did_you_mean
 _BLOCK_BATCHES, _BLOCK_NUMBERS = 64, 2_000_000
 _NOT_BY_SAMPLE = (
     "the outputs do not have the samples in their first dimension, in the given order; if the module needs "
-    "the batches of your collate_fn, pass a DataLoader, or else call the run's 'model' yourself"
+    "the batches of your collate_fn, pass a DataLoader. Otherwise, call the run's 'model' yourself"
 )
 
 
@@ -202,7 +202,7 @@ class Predictor:
         """
         preparation = self._preparation()
         if not preparation.schema.reconstructs:
-            raise TypeError("this run has learnt with labels, so it needs no reference; remove that")
+            raise TypeError("this run was trained with labels, so it needs no reference; remove that")
         rows, options = preparation.series_reading(reference)
         options = replace(options, schema=preparation.schema.to_dict(), by=None, validation=0.3, clients=None)
         if options.group is not None and options.series is None:  # a device may have a single group
@@ -221,9 +221,9 @@ class Predictor:
         """Return the preparation of a model that can predict."""
         if self._partial:
             raise ValueError(
-                "the clients have kept a part of this model, so the server's copy of that part is untrained; "
-                "name a simulated client, as in run.for_client(NAME), federated.load(..., client=NAME) or "
-                f"--client NAME. On real sites, {WHERE_SITES_KEEP_MODELS}"
+                "the clients kept some layers of this model, so the server's copy of those layers is "
+                "untrained; name a simulated client, as in run.for_client(NAME), federated.load(..., "
+                f"client=NAME) or --client NAME. On real sites, {WHERE_SITES_KEEP_MODELS}"
             )
         preparation = self.preparation
         if preparation is not None and self.gives_answers:

@@ -174,7 +174,7 @@ def predictor_of(
         TypeError, ValueError: an option is unknown, or the model is not that of the run.
     """
     if description.get("format") != FORMAT:
-        raise ValueError(f"the run in {folder} is of another version of RoleML")
+        raise ValueError(f"the run in {folder} is from another version of RoleML")
     for name in options.keys() - {*NEW_DATA, "reader"}:
         raise TypeError(f"new samples have no option {name!r}{did_you_mean(name, NEW_DATA)}")
     if model is None and (needed := needs_model(description)):
@@ -205,7 +205,9 @@ def predictor_of(
     knows_frozen = frozen_weights_of(found) is not None
     needs_checksum = not knows_frozen or _needs_frozen_checksum(description, frozen, saved_weights.keys())
     if has_other_frozen and needs_checksum:
-        raise ValueError("the model's frozen weights, which a run does not save, are not those of the run")
+        raise ValueError(
+            "the model's frozen weights, which a run does not save, differ from the ones it was trained with"
+        )
     outputs, whole = description.get("fingerprint"), _takes_whole_numbers(description)
     if outputs is not None and not matches(outputs, found, preparation, whole=whole):
         raise ValueError(
@@ -232,7 +234,9 @@ def _needs_frozen_checksum(description: Mapping[str, Any], frozen: Set[str], sav
 
 
 def _needless_device_error() -> Exception:
-    return option_error("device", "has no effect on this model, which is not of torch or Keras; remove it")
+    return option_error(
+        "device", "has no effect on this model, which is not a torch or Keras model; remove it"
+    )
 
 
 def forest_in(file: Path, options: Mapping[str, Any], styles: Mapping[str, Any] | None = None) -> Forest:

@@ -72,7 +72,7 @@ class NewSeries:
         source = self._source
         if not clients:
             raise ValueError(
-                f"the model needs a device's own scales and threshold; {_MEASURE_OWN}. For a simulated "
+                f"the model needs a device's own scaling and threshold; {_MEASURE_OWN}. For a simulated "
                 f"client, name it, as in {_NAME_CLIENT}"
             )
         if len(clients) == 1 or OWN in clients:
@@ -84,7 +84,7 @@ class NewSeries:
         owners = np.array([numbers.get(name, -1) for name in names])
         if (owners[self._indices] < 0).any():
             raise ValueError(
-                f"each client has its own scales and threshold; name one of {some(clients)}, as in "
+                f"each client has its own scaling and threshold; name one of {some(clients)}, as in "
                 f"{_NAME_CLIENT}. For another device, {_MEASURE_OWN}"
             )
         return owners

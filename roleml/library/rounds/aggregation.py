@@ -96,7 +96,9 @@ class Aggregation(ServerStep):
         updates = self.updates
         name = algorithm.spec["type"]
         if updates.private and self.late_answers:
-            raise option_error("late_weight", "would reveal more of a client than the noise hides; remove it")
+            raise option_error(
+                "late_weight", "would reveal more about a client than the noise hides; remove it"
+            )
         if updates.private and (algorithm.reports is True or algorithm.partial is True):
             if algorithm.reports is True:
                 text = "sends more than the noise hides"

@@ -89,7 +89,7 @@ class StoredWeights:
             return
         self._element.swap(None)
         if self._unrestored is None:
-            reason = "an earlier version of RoleML has saved no weights for a model without 'state_dict'"
+            reason = "an earlier version of RoleML saved no weights for a model without 'state_dict'"
         else:
             reason = (
                 "the model has other weights than when its checkpoint was saved; check that its "

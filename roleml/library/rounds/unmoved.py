@@ -61,7 +61,7 @@ class UnmovedWeights:
         self._digests = {}
         if unmoved and not self._moved:
             self._logger.warning(
-                "round %d has changed no weight of the model (%s); %s",
+                "round %d changed none of the model's weights (%s); %s",
                 this.shown,
                 some_of(list(map(str, unmoved))),
                 _advice_for(model),

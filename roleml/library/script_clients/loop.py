@@ -169,7 +169,7 @@ def rounds(model: Any, data: Any = None, **options: Any) -> Iterator[Round]:
                     yield this
                 actor.send(_answer_of_rank(this, weights, rendezvous.place()))
     except (EOFError, ConnectionError):
-        raise SystemExit("the actor of this script has ended before the last round") from None
+        raise SystemExit("the actor of this script ended before the last round") from None
 
 
 def _answer_of_rank(this: Round, weights: ArrayWeights, place: Place) -> RankAnswer:

@@ -100,8 +100,8 @@ class Script:
         if self.samples and all(np.array_equal(each, arrays[name]) for name, each in sent.items()):
             warn_once(
                 logger,
-                "a round has not changed the model; train the object that federated.rounds got. "
-                "With Lightning, make a new Trainer in each round",
+                "a round did not change the model; train the object that federated.rounds got. With "
+                "Lightning, make a new Trainer in each round",
             )
         server_names = {_own_name(name, arrays): name for name in given}
         arrays = {server_names.get(name, name): each for name, each in arrays.items()}

@@ -84,8 +84,8 @@ def merge_answers(answers: Sequence[RankAnswer]) -> tuple[dict[str, Any], int, d
     if len({answer.checksum for answer in answers}) > 1:
         warn_once(
             logger,
-            "the ranks of a script have ended a round with different weights, and only those of rank 0 "
-            "count; train through DistributedDataParallel",
+            "the ranks of a script ended a round with different weights, and only rank 0's weights are "
+            "used; train through DistributedDataParallel",
         )
     counts = [answer.samples for answer in answers if answer.samples is not None]
     samples = counts[0]

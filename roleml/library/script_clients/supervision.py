@@ -176,7 +176,7 @@ class RunningScript:
 
     def _greet_rank(self) -> None:
         if self._asked > 2:  # it would count rounds and shuffle batches unlike the others
-            raise RuntimeError(f"a rank of {self._name} has missed the first round; start all ranks by then")
+            raise RuntimeError(f"a rank of {self._name} missed the first round; start all ranks by then")
         accepted, _ = self._listener.accept()
         accepted.setblocking(True)
         rank = self._resources.enter_context(Connection(accepted.detach()))
@@ -197,8 +197,8 @@ class RunningScript:
         self._wait_until(lambda: self.ended, LINGER_S if self._has_several_ranks() else math.inf)
         self._close_and_raise_failure()
         raise RuntimeError(
-            f"{self._name} has ended before the run; it needs a loop 'for round in federated.rounds(model)', "
-            "without 'break'"
+            f"{self._name} ended before the run did; it needs a loop 'for round in "
+            "federated.rounds(model)', without 'break'"
         )
 
     def _wait_until(self, condition: Callable[[], bool], timeout_s: float = math.inf) -> None:
@@ -216,10 +216,10 @@ class RunningScript:
         if code == 0:
             return
         if code is None:
-            headline = f"a rank of {self._name} has left its loop before the end of the run"
+            headline = f"a rank of {self._name} left its loop before the end of the run"
         else:
             how = signal_name(code) if code < 0 else f"exit code {code}"
-            headline = f"{self._name} has failed with {how}"
+            headline = f"{self._name} failed with {how}"
             if self._launcher and not self._replied:
                 headline += f"; the launcher {Path(self._launcher[0]).name} runs it in place of python"
         shown = _until_first_error(lines) if has_several_processes else lines

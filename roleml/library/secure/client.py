@@ -101,7 +101,7 @@ class ClientSide:
         self._begin("mask")
         self._sharers, session = self._enough(sharers, self._graph.points), self._graph.session
         if boxes.keys() != self._sharers & self._neighbours.keys():
-            raise ValueError("the shares are not those of this client's neighbours")
+            raise ValueError("the shares do not belong to this client's neighbours")
         streams = [(1, mask_stream(self._seed, session))]
         for name, box in boxes.items():
             self._shares[name] = unsealed(box, self._common[name], session, name)
@@ -148,7 +148,7 @@ class ClientSide:
         """Return the clients that are left, if their sum hides this one."""
         left = frozenset(clients)
         if self._name not in left or not left.issubset(among):
-            raise ValueError("the list of clients does not follow from that of the last phase")
+            raise ValueError("the list of clients does not follow from the last phase's list")
         if len(left) < self._threshold or not self._graph.connects(left):
             raise ValueError(f"these {len(left)} clients are too few to hide each other")
         return left

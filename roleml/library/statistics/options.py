@@ -50,7 +50,9 @@ class StatisticsOptions:
     epsilon: Annotated[
         float | None,
         Option(
-            "the privacy budget of a row, which adds noise to all figures", group=HelpGroup.PRIVACY, above=0
+            "the privacy budget for record-level DP, which adds noise to all figures",
+            group=HelpGroup.PRIVACY,
+            above=0,
         ),
     ] = None
     delta: Annotated[

@@ -41,7 +41,7 @@ from roleml.shared.suggestions import did_you_mean
 SHARE = "ROLEML_SHARE"
 #: the reasons why an open run leaves out a site: the key in the result, the search, and the words of an error
 _FAULTS = (
-    ("mismatched", mismatched_tables, "has another kind of values in the column"),
+    ("mismatched", mismatched_tables, "has a different type of values in the column"),
     ("incomplete", incomplete_tables, "lacks the column"),
 )
 

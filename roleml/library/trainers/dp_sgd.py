@@ -51,7 +51,7 @@ def _opacus() -> Any:
 def check_model(model: Any) -> None:
     """Raise ValueError unless the gradients of single records can be clipped in this model."""
     if not isinstance(model, SimpleTorchModel):
-        raise ValueError(f"the privacy of records needs a torch module, not {type(model).__qualname__}")  # noqa: TRY004
+        raise ValueError(f"record-level DP needs a torch module, not {type(model).__qualname__}")  # noqa: TRY004
     if isinstance(model, ModuleModel) and model._fit is not None:
         raise refusal("DP-SGD has its own training loop, and would never call 'fit'; remove that option")
     for name in model.used_step_options() if isinstance(model, ModuleModel) else ():

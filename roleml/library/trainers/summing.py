@@ -95,7 +95,7 @@ def update_for_sum(
     terms = pipeline.terms(trained, request.update, role, samples)
     if not training.private:
         if failed_loss({"loss": as_number(metrics.get("loss"))}):
-            raise ValueError("the loss of its training is not finite")
+            raise ValueError("its training loss is not finite")
         terms |= metric_terms(samples, metrics)
     settings = [request.num_epochs, request.algorithm, request.updates, request.state, request.options]
     options = {

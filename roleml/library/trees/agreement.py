@@ -56,14 +56,15 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Probl
     del inputs[target]
     for name in [name for name, each in categories.items() if not each]:
         warn_once(
-            server.logger, f"{name!r} is not used: no category has {options.min_count} rows ('min_count')"
+            server.logger,
+            f"the column {name!r} is ignored: no category has {options.min_count} rows ('min_count')",
         )
         del inputs[name], categories[name]
     if not inputs:
         raise ValueError(f"the tables have no columns from which to predict {target!r}; check 'columns'")
     for name in inputs:
         if clients := lacking(tables, name):
-            warn_once(server.logger, f"the column {name!r} counts as missing at {', '.join(clients)}")
+            warn_once(server.logger, f"the column {name!r} is treated as missing at {', '.join(clients)}")
     return Problem(inputs, categories, target, classes).with_base(train, options.scale_pos_weight)
 
 

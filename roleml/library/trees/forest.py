@@ -120,7 +120,7 @@ class Forest:
         if not names:
             raise ValueError(f"the rows have none of the model's columns: {', '.join(inputs)}")
         for name in inputs.keys() - names.keys():
-            warn_once(logger, f"the rows lack the column {name!r}, whose values count as missing")
+            warn_once(logger, f"the rows lack the column {name!r}, so its values are treated as missing")
         types = {own: inputs[name] for name, own in names.items()}
         options["schema"]["styles"] = {own: styles[name] for name, own in names.items() if name in styles}
         source = open_source(rows, DataOptions.checked({**options, "types": types}))
@@ -136,7 +136,7 @@ class Forest:
             if unknown := set(words) - meant.keys():
                 files = some(source.table.files_with(names[name], unknown))
                 found = f"the column {name!r} of {files} has unknown categories"
-                warn_once(logger, Quoting.of(f"{found}, which count as missing", some(sorted(unknown))))
+                warn_once(logger, Quoting.of(f"{found}, which are treated as missing", some(sorted(unknown))))
             columns[name] = np.array([meant.get(word) for word in columns[name]], object)
         return Columns(columns)
 

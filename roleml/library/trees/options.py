@@ -12,18 +12,18 @@ from roleml.shared.errors import option_error
 class TreeOptions:
     """The form of the trees. Raises ValueError for an invalid option."""
 
-    max_depth: Annotated[int, "the largest number of splits from the root to a leaf"] = 6
-    learning_rate: Annotated[float, "the factor for the values of each tree"] = 0.3
-    max_bin: Annotated[int, "the largest number of bins for a column of numbers"] = 256
-    min_child_weight: Annotated[float, "the least sum of second derivatives in a leaf"] = 1.0
-    gamma: Annotated[float, "the least gain of a split"] = 0.0
-    reg_lambda: Annotated[float, "the L2 penalty on the values of leaves"] = 1.0
-    reg_alpha: Annotated[float, "the L1 penalty on the values of leaves"] = 0.0
-    subsample: Annotated[float, "the share of the rows that a round uses"] = 1.0
-    colsample_bytree: Annotated[float, "the share of the columns that a round uses"] = 1.0
-    scale_pos_weight: Annotated[float, "the weight of the second of two classes"] = 1.0
-    min_count: Annotated[int, "a category with fewer rows is not named, and counts as missing"] = 5
-    local_rounds: Annotated[int, "with bagging, the rounds of boosting in each answer of a client"] = 1
+    max_depth: Annotated[int, "the maximum depth of a tree"] = 6
+    learning_rate: Annotated[float, "the learning rate, which scales each tree's leaf values"] = 0.3
+    max_bin: Annotated[int, "the maximum number of bins for a numeric column"] = 256
+    min_child_weight: Annotated[float, "the minimum sum of Hessians in a leaf"] = 1.0
+    gamma: Annotated[float, "the minimum gain of a split"] = 0.0
+    reg_lambda: Annotated[float, "the L2 penalty on leaf values"] = 1.0
+    reg_alpha: Annotated[float, "the L1 penalty on leaf values"] = 0.0
+    subsample: Annotated[float, "the fraction of rows that a round uses"] = 1.0
+    colsample_bytree: Annotated[float, "the fraction of columns that a round uses"] = 1.0
+    scale_pos_weight: Annotated[float, "the weight of the positive (second) class"] = 1.0
+    min_count: Annotated[int, "a category with fewer rows is hidden, and is treated as missing"] = 5
+    local_rounds: Annotated[int, "with bagging, the number of boosting rounds in each client update"] = 1
 
     def __post_init__(self) -> None:
         for name, value in vars(self).items():

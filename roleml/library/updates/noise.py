@@ -214,8 +214,8 @@ class Noise(Step):
         if self._accountant.delta * cohort.known >= 1:
             raise option_error(
                 "delta",
-                f"is {self._accountant.delta:g}, which may give away one of {cohort.known} clients; "
-                f"write {0.01 / cohort.known:.0e} or less",
+                f"is {self._accountant.delta:g}, which may expose one of {cohort.known} clients; write "
+                f"{0.01 / cohort.known:.0e} or less",
             )
         if self.multiplier is None:
             assert self.budget is not None
@@ -262,8 +262,8 @@ class Noise(Step):
     def _check_clients(self, cohort: Cohort) -> None:
         if cohort.probability is not None:
             raise ValueError(
-                "'sampling: poisson' protects nobody from a server, which knows whom it asks; remove it, or "
-                "let the server add the noise"
+                "'sampling: poisson' gives no protection against the server, which knows which clients it "
+                "selects; remove it, or let the server add the noise"
             )
         if cohort.at_least < self.together:
             raise ValueError(

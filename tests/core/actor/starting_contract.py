@@ -307,7 +307,7 @@ class StartingContract:
         shared_clock().after(*clock.after.call_args.args)
         wait_until(lambda: actor.report()["roles"]["source"]["events"]["news"] == 3)
         (warning,) = warnings_in(caplog)
-        assert "in vain for L/listener, P/peer, and" in warning
+        assert "s for L/listener, P/peer, and is starting without them" in warning
 
     def test_a_stop_ends_the_wait_for_members_and_leaves_out_run(self, actors):
         asker = Asker()

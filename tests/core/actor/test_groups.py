@@ -362,8 +362,8 @@ def test_ignore_leaves_failed_members_out_and_logs_them(team: Team, caplog: pyte
     results = team.probe.call_group(group, "mostly", on_error=IGNORE, on_result=lambda t, _: seen.append(t))
     assert results == [(team.ids[0], 0), (team.ids[2], 2)]
     assert sorted(seen) == sorted([team.ids[0], team.ids[2]])
-    assert "B/member is left out" in caplog.text
-    assert "X/member is left out" in caplog.text
+    assert "B/member is excluded" in caplog.text
+    assert "X/member is excluded" in caplog.text
 
 
 def test_keep_returns_the_error_as_the_result(team: Team) -> None:

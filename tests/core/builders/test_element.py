@@ -180,7 +180,7 @@ WRONG: list[tuple[dict[str, Any], type[Exception], str]] = [
     (
         {"constructor": {"type": named("make"), "options": {"rl": 1}}},
         TypeError,
-        "argument 'rl' of make; known are 'lr'",
+        "argument 'rl' of make; available: 'lr'",
     ),
     ({"constructor": {"type": named("raising")}}, ValueError, "constructor: raising failed with OSError: no"),
     ({"construct_strategy": "sometimes"}, KeyError, "construct_strategy: expected one of once"),

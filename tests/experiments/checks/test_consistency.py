@@ -258,7 +258,7 @@ def test_a_member_without_a_role_has_the_name_of_the_relationship() -> None:
     config = run(fixed=True, relationships={"server": {"hand": ["client1"], "foot": ["client1"]}})
     assert found(config) == [
         "error relationships.server.foot.0: 'foot' names client1/foot, but client1 has no such role; "
-        "known are 'hand'"
+        "available: 'hand'"
     ]
 
 

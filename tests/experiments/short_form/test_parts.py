@@ -207,7 +207,7 @@ def test_no_code_runs_that_only_a_folder_names(arguments: Any, transforms: Any, 
 
 
 def test_a_run_of_another_format_and_an_unknown_option_are_refused() -> None:
-    with pytest.raises(ValueError, match="of another version of RoleML"):
+    with pytest.raises(ValueError, match="from another version of RoleML"):
         predictor_of(Path(), description("mlp") | {"format": 0})
     with pytest.raises(TypeError, match="did you mean 'delimiter'"):
         predictor_of(Path(), description("mlp"), delimitr=";")

@@ -274,7 +274,9 @@ def test_the_importance_of_a_column_is_its_share_of_the_gain() -> None:
 def test_new_rows_may_lack_some_columns_but_not_all() -> None:
     forest = Forest(NUMBERS, [TREE])
     assert forest.predict({"age": [20.5, 70.5]}).tolist() == [11, 12]
-    assert logged_warnings.texts() == ["the rows lack the column 'ward', whose values count as missing"]
+    assert logged_warnings.texts() == [
+        "the rows lack the column 'ward', so its values are treated as missing"
+    ]
     with pytest.raises(ValueError, match="none of the model's columns: age, ward"):
         forest.predict({"size": [1.5, 2.5]})
 
@@ -354,5 +356,5 @@ def test_a_column_is_used_if_one_of_its_categories_has_enough_rows(
     table = {"age": AGES, "ward": RARE, "risk": RISKS}
     problem = clinics(TreeServer(1, "bagging", {"min_count": least}), [table]).run().problem
     assert (list(problem.inputs), list(problem.categories)) == (inputs, inputs[1:])
-    assert any("'ward' is not used" in text for text in logged_warnings.texts()) == (least == 5)
+    assert any("'ward' is ignored" in text for text in logged_warnings.texts()) == (least == 5)
     assert (problem.base, problem.scale) == ([pytest.approx(3)], pytest.approx(1.25**0.5))

@@ -116,7 +116,7 @@ def test_a_column_that_one_client_lacks_counts_as_missing(clinics: Any, caplog: 
     empty = {**THREE[1], "sugar": np.full(200, np.nan), "ward": np.full(200, None)}
     forest = clinics(small(), [lacking, THREE[0]]).run()
     assert forest.to_json() == clinics(small(), [together([THREE[0], empty])]).run().to_json()
-    assert "the column 'sugar' counts as missing at c0" in caplog.text
+    assert "the column 'sugar' is treated as missing at c0" in caplog.text
 
 
 @pytest.mark.parametrize("algorithm", ["histograms", "bagging"])

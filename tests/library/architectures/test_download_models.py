@@ -147,7 +147,7 @@ class Forgetful(Server):
         ({"downloads": GRID, "updates": GRID, "architecture": "hierarchy"}, "only RoleML's own steps"),
         *(({"architecture": name}, "use server or hierarchy") for name in ("async", "gossip", "local")),
         ({"architecture": Forgetful}, "gives 'downloads' to no role"),
-        ({"model": LogisticRegression()}, "fitted anew in each round"),
+        ({"model": LogisticRegression()}, "refitted in each round"),
         ({"model": "trees"}, "'downloads' has no effect"),
     ],
 )

@@ -235,7 +235,7 @@ def test_each_architecture_warns_of_a_median_after_top_k(name):
         ("own", {"enough": 2, "merger": "median"}, "needs 3 clients"),
         ("server", {"enough": 2, "at_least": 4}, "'enough' ends a round of the run with 2"),
         ("hierarchy", {"enough": 1, "at_least": 3}, "'enough' ends a round of a group with 1"),
-        ("server", {"per_round": 0.01}, "'per_round' is 0.01, which is none of 6"),
+        ("server", {"per_round": 0.01}, "'per_round' is 0.01, which selects none of the 6"),
         ("server", {"merger": "mean"}, "write 'average'"),
         ("server", {"enough": 1.5}, "a share such as 0.8"),
         ("server", {"merger": "medain"}, "did you mean 'median'"),

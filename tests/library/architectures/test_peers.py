@@ -226,13 +226,13 @@ def test_the_observer_gets_only_the_models_that_it_measures(architecture):
     measured = StoredAccount.read(run.folder).measured_bytes / peers.MODEL_BYTES
     assert 4 * (1 + 3) <= measured < 4 * (1 + 3) + 2  # the first weights, and three measurements
     assert measured < run.metrics[-1]["total_bytes"] / peers.MODEL_BYTES / 5
-    assert "changed no weight" not in str(run)
+    assert "none of the model's weights" not in str(run)
 
 
 def test_a_peer_whose_model_was_never_measured_is_named():
     devices = {"client4": device(10, [0, 55]), "client.*": device(10)}
     run = train(PUSH, devices, rounds=10, validate_every=10, validation=DATA[0])
-    assert "lack 1 of the peers that have trained, such as client4" in (run.folder / "logs.jsonl").read_text()
+    assert "exclude 1 of the peers that trained, such as client4" in (run.folder / "logs.jsonl").read_text()
 
 
 def test_an_observer_that_returns_at_the_end_fetches_all_models():
@@ -289,7 +289,7 @@ def test_a_restarted_observer_counts_the_turns_since_its_checkpoint_once(back_s,
 
 def test_the_error_of_all_turns_ends_the_run(monkeypatch):
     monkeypatch.setattr(peers.Hermit, "turn", lambda _: None)
-    with pytest.raises(HandlerError, match=r"Hermit\.turn has not trained"):
+    with pytest.raises(HandlerError, match=r"Hermit\.turn did not train"):
         train(peers.Hermits, rounds=2)
 
 

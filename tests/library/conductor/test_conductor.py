@@ -436,7 +436,7 @@ def test_no_command_runs_on_the_old_roles_after_configure_has_failed(group: Grou
     with pytest.raises(AbsentError):
         execute(f"configure {workers(tmp_path, a='Server', offline='Server')}")
     execute("help")
-    with pytest.raises(CommandLineError, match="'call' was not run, because 'configure' has failed"):
+    with pytest.raises(CommandLineError, match="'call' was not run, because 'configure' failed"):
         execute("call a/worker run")
     execute(f"configure {workers(tmp_path, a='Server')}")
     assert execute("call a/worker run") == 1

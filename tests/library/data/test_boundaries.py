@@ -337,7 +337,10 @@ def test_files_by_client_must_exist() -> None:
 )
 def test_whole_numbers_are_classes_if_they_are_few_or_count(labels: Any, task: str, note: bool) -> None:
     data = read((np.zeros((len(labels), 1)), np.array(labels)), **WHOLE)
-    assert (data.schema.task, any(f"read for {task}" in each for each in data.targets.notes)) == (task, note)
+    assert (data.schema.task, any(f"assumed to be {task}" in each for each in data.targets.notes)) == (
+        task,
+        note,
+    )
 
 
 @pytest.mark.parametrize(("names", "times", "refused"), [(20, 1, False), (21, 1, True), (21, 2, False)])
@@ -487,16 +490,20 @@ def test_arrays_that_do_not_fit_are_refused_with_the_reason(source: Any, options
     ("source", "options", "warning"),
     [
         ((X, Y), {}, None),
-        ((X, Y * 0), {}, "the data has only the class '0', so every model is right"),
+        ((X, Y * 0), {}, "the data has only the class '0', so any model scores perfectly"),
         ((X, Y), {"classes": [0, 1, 2]}, "the data has no samples of the classes 2"),
-        ((X, [None, *Y[1:]]), {}, "1 samples are left out: the data has no label for them"),
-        ((X, ["NA", "EU"] * 10), {}, "the data has the class 'NA'; if it marks a gap, write 'missing: [NA]'"),
+        ((X, [None, *Y[1:]]), {}, "samples with no label in the data were dropped (1 in total)"),
+        (
+            (X, ["NA", "EU"] * 10),
+            {},
+            "the data has the class 'NA'; if it marks a missing value, write 'missing: [NA]'",
+        ),
         ((X, ["NA", "EU"] * 10), {"classes": ["NA", "EU"]}, None),
-        ({"train": (X, Y), "more": (X, Y)}, {}, "left out, as these are not names of parts: more"),
+        ({"train": (X, Y), "more": (X, Y)}, {}, "ignored because these are not split names: more"),
         (
             {"train": (X, Y), "test": (X, Y + 1)},
             {},
-            "the part 'test' of the data has the classes 2, which the part 'train' lacks",
+            "the split 'test' of the data has the classes 2, which the training set lacks",
         ),
     ],
 )

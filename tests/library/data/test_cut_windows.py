@@ -81,7 +81,7 @@ APART = {
 @pytest.mark.parametrize("name", OVERLAPPING)
 def test_overlapping_windows_get_a_note_in_each_layout(name: str) -> None:
     (note,) = overlap_notes(OVERLAPPING[name])
-    assert "the test score is too good; pass later windows as 'test' and 'validation'" in note
+    assert "the test score is too optimistic; pass later windows as 'test' and 'validation'" in note
 
 
 @pytest.mark.parametrize("name", APART)
@@ -160,7 +160,7 @@ def test_tables_and_datasets_take_arrays_too(source: Any) -> None:
 def test_samples_without_a_value_are_left_out(missing: Any, option: str, noun: str) -> None:
     data = read((X, Y), **{option: [missing] * 7 + [f"s{each}" for each in SUBJECT[7:]]})
     assert data.indices("all").tolist() == list(range(7, 240))
-    assert data.warnings == [f"7 samples are left out, as they have no {noun}"]
+    assert data.warnings == [f"samples with no {noun} were dropped (7 in total)"]
 
 
 @pytest.mark.parametrize("size", [200, 240])
@@ -299,7 +299,7 @@ def test_the_schema_carries_the_axis_and_is_unchanged_by_default() -> None:
 )
 def test_a_warning_names_the_scaled_axis_where_it_is_in_doubt(x: Any, is_in_doubt: bool) -> None:
     warnings = [text for label, text in read((x, Y), normalize=True).describe() if label == "warning"]
-    assert ["takes axis 1" in text for text in warnings] == [True] * is_in_doubt
+    assert ["treats axis 1" in text for text in warnings] == [True] * is_in_doubt
     assert read((x, Y)).transform_warnings() == []
 
 

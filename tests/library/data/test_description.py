@@ -24,7 +24,7 @@ TABLE = {
 def test_the_description_of_a_table_has_its_clients_columns_and_gaps() -> None:
     data = read(TABLE, by="site", **WHOLE)
     assert [text for _, text in data.describe()] == [
-        "5 rows of 2 classes (cat, ox): 5 to train",
+        "5 rows of 2 classes (cat, ox): 5 training",
         "2 (a, b), with 2 to 3 rows each",
         "label",
         "numbers: x; categories: k (2)",
@@ -40,15 +40,15 @@ def test_the_description_of_a_table_has_its_clients_columns_and_gaps() -> None:
 @pytest.mark.parametrize(
     ("y", "labels", "rows"),
     [
-        ([0.5, 1.5], "with a number to predict", ["low to high", "#________#"]),
-        ([[0.5, 1], [1.5, 1]], "with numbers to predict", ["low to high", "#________#"]),
+        ([0.5, 1.5], "with a numeric target", ["target, from low to high", "#________#"]),
+        ([[0.5, 1], [1.5, 1]], "with numeric targets", ["target, from low to high", "#________#"]),
         ([[1, 1], [0, 1]], "with any of 2 labels (0, 1)", ["0 1", ": #"]),
         ([0, 0], "of 1 class (0)", ["0", "#"]),
     ],
 )
 def test_each_task_has_its_words_and_its_bars(y: Any, labels: str, rows: list[str]) -> None:
     data = read((np.zeros((2, 1)), np.array(y)), **WHOLE)
-    assert data.describe()[0][1] == f"2 samples {labels}: 2 to train"
+    assert data.describe()[0][1] == f"2 samples {labels}: 2 training"
     assert [line[19:] for line in plot(data.targets, data.parts, "_.:o#")] == rows
 
 

@@ -87,7 +87,7 @@ def test_a_small_part_for_measuring_is_left_out_with_a_warning(
     impose(least_rows=5)
     held_out = {part: patients("other.csv", flu=rows)} if rows else {}
     assert read(patients(flu=6, cold=6), **WHOLE | held_out).size(part) == kept
-    assert (f"leaves out the part '{part}'" in caplog.text) == (rows > kept)
+    assert (f"leaves out the split '{part}'" in caplog.text) == (rows > kept)
 
 
 @pytest.mark.parametrize(

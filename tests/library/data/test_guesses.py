@@ -48,9 +48,9 @@ def cells_of(content: str | bytes, name: str = "t.csv", **options: Any) -> tuple
     only_a_header=("a,b", None, []),
     same_names=("a,a,/1,2,3", "a,a 2,unnamed 3/1,2,3", []),
     no_header=("5,7/3,4", "1,2/5,7/3,4", ["there is no"]),
-    title=("Title/a,b,c/1,2,3/4,5,6", "a,b,c/1,2,3/4,5,6", ["the rows begin"]),
-    title_without_header=("Title/7,2,3/4,5,9", "1,2,3/7,2,3/4,5,9", ["there is no", "the rows begin"]),
-    units=("a,b/kg,m/1,2/3,4/5,7", "a,b/1,2/3,4/5,7", ["the rows begin"]),
+    title=("Title/a,b,c/1,2,3/4,5,6", "a,b,c/1,2,3/4,5,6", ["the data rows start"]),
+    title_without_header=("Title/7,2,3/4,5,9", "1,2,3/7,2,3/4,5,9", ["there is no", "the data rows start"]),
+    units=("a,b/kg,m/1,2/3,4/5,7", "a,b/1,2/3,4/5,7", ["the data rows start"]),
     names_of_rows=("a,b/x,1,2/y,3,4/z,5,6", "unnamed 1,a,b/x,1,2/y,3,4/z,5,6", ["the header is"]),
     years=("2019,2020/7,5/3,9", None, []),
     years_in_each_row=("2019,2020/2001,2002", "1,2/2019,2020/2001,2002", ["there is no"]),
@@ -236,13 +236,23 @@ def test_the_task_follows_from_the_labels(labels: Any, task: str, notes: list[st
 
 @cases(
     "labels, parts, options, warning",
-    gap=([0, 1, np.nan], None, {}, "1 rows are left out: t has no label for them"),
-    single=(["a", "a"], None, {}, "t has only the class 'a', so every model is right"),
-    marker=(["NA", "a"], None, {}, "t has the class 'NA'; if it marks a gap, write 'missing: [NA]'"),
+    gap=([0, 1, np.nan], None, {}, "rows with no label in t were dropped (1 in total)"),
+    single=(["a", "a"], None, {}, "t has only the class 'a', so any model scores perfectly"),
+    marker=(
+        ["NA", "a"],
+        None,
+        {},
+        "t has the class 'NA'; if it marks a missing value, write 'missing: [NA]'",
+    ),
     unused=(["NA", "a"], None, {"classes": ["a", "NA", "b"]}, "t has no rows of the classes b"),
-    new=([*"abac"], [0, 0, 2, 2], {}, "the part 'test' of t has the classes c, which the part 'train' lacks"),
-    named=([*"abc"], [0, 0, 2], {"classes": [*"abc"]}, "the part 'test' of t has the classes c, which"),
-    one_trained=([*"ac"], [0, 2], {}, "the part 'test' of t has the classes c, which"),
+    new=(
+        [*"abac"],
+        [0, 0, 2, 2],
+        {},
+        "the split 'test' of t has the classes c, which the training set lacks",
+    ),
+    named=([*"abc"], [0, 0, 2], {"classes": [*"abc"]}, "the split 'test' of t has the classes c, which"),
+    one_trained=([*"ac"], [0, 2], {}, "the split 'test' of t has the classes c, which"),
 )
 def test_labels_that_a_user_may_not_mean_have_one_warning(
     labels: Any, parts: Any, options: Any, warning: str
@@ -259,7 +269,7 @@ def test_labels_that_a_user_may_not_mean_have_one_warning(
     unknown=([*"ab"], None, {"classes": ["a"]}, "rows of 'b', which is not in 'classes'"),
     words=([*"ab"], None, {"task": "regression"}, "a regression needs numbers"),
     numbers=([1, 2], None, {"task": "multilabel"}, "needs names, or columns of 0 and 1"),
-    other_names=([*"abc"], [0, 0, 2], {}, "and the part 'train' only a, b"),
+    other_names=([*"abc"], [0, 0, 2], {}, "but the training set has only a, b"),
 )
 def test_labels_that_do_not_fit_are_refused(labels: Any, parts: Any, options: Any, error: str) -> None:
     with pytest.raises(ValueError, match=error):
@@ -280,10 +290,10 @@ TABLE = {"id": [1, 2, 3, 4], "x": [1.5, 2, 3, 4], "label": [*"abab"], "z": [5, 5
 
 @cases(
     "more, options, target, inputs, notes",
-    usual_name=({}, {}, ["label"], ["x", "z"], ["not used, as texts or identifiers: id"]),
+    usual_name=({}, {}, ["label"], ["x", "z"], ["ignored as text or IDs: id"]),
     repeated_id=({"id": [1, 1, 2, 3]}, {}, ["label"], ["id", "x", "z"], []),
     measured_id=({"id": [0.5, 1, 2, 3]}, {}, ["label"], ["id", "x", "z"], []),
-    empty=({"id": [""] * 4}, {}, ["label"], ["x", "z"], ["not used, as empty or binary: id"]),
+    empty=({"id": [""] * 4}, {}, ["label"], ["x", "z"], ["ignored as empty or binary data: id"]),
     ignored=({}, {"ignore": ["id", "label"]}, ["z"], ["x"], ["the target is the last column, 'z'"]),
     no_target=({}, {"ignore": ["id"], "target": False}, [], ["x", "label", "z"], []),
     chosen=({}, {"columns": ["Z"]}, ["label"], ["z"], []),
@@ -292,7 +302,7 @@ TABLE = {"id": [1, 2, 3, 4], "x": [1.5, 2, 3, 4], "label": [*"abab"], "z": [5, 5
         {"ignore": ["id"]},
         ["label"],
         ["x", "z"],
-        ["the column 'set' names the parts"],
+        ["the column 'set' assigns each row to a split"],
     ),
     no_parts=({"set": ["train", "other"] * 2}, {"ignore": ["id"]}, ["label"], ["x", "z", "set"], []),
     clients=({}, {"ignore": ["id", "z"], "by": "z"}, ["label"], ["x"], []),
@@ -350,7 +360,7 @@ def test_the_arrays_of_a_file_have_the_names_of_keras_or_medmnist() -> None:
     np.savez("t.npz", train_images=X, train_labels=Y, X_test=X[:2], y_test=Y[:2], x_other=X, y_other=Y)
     data = read("t.npz", validation=0)
     assert (data.size("train"), data.size("test")) == (4, 2)
-    assert "left out, as these are not names of parts: other" in data.warnings
+    assert "ignored because these are not split names: other" in data.warnings
     np.savez("u.npz", x=X)
     with pytest.raises(ValueError, match="it needs x and y"):
         read("u.npz")

@@ -151,7 +151,7 @@ def test_with_a_given_test_part_the_validation_part_follows_the_option():
 def test_rows_without_a_value_are_left_out_aloud(option, name):
     data = read(ROWS.assign(**{name: ROWS[name].where(ROWS.index >= 7)}), **{option: name})
     assert data.indices("all").min() == 7
-    assert f"7 rows are left out, as they have no {name!r}" in data.warnings
+    assert f"rows with no {name!r} were dropped (7 in total)" in data.warnings
 
 
 @pytest.mark.parametrize(

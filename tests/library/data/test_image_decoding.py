@@ -116,7 +116,7 @@ def test_further_pages_and_dark_colours_are_reported(tmp_path: Path) -> None:
     folder(tmp_path, png(whole(COLOURS, 4095, ">u2"), 16, 2))
     page.save(tmp_path / "cat" / "1.tif", save_all=True, append_images=[page])
     pages, dark = read(tmp_path).warnings
-    assert pages == f"only the first page is read of {tmp_path}/cat/1.tif"
+    assert pages == f"only the first page is read from {tmp_path}/cat/1.tif"
     assert "'pixel_range: [0, 4095]'" in dark
 
 

@@ -75,7 +75,7 @@ def test_files_that_are_not_images_are_left_out_and_reported(
     (tmp_path / "red" / ".hidden").touch()
     with caplog.at_level(logging.WARNING, "roleml.images"):
         assert len(ImageFolderDataset(tmp_path)) == 24
-    assert caplog.messages == [f"{tmp_path} has files that Pillow cannot read, and they are left out: 1 .xyz"]
+    assert caplog.messages == [f"{tmp_path} has files that Pillow cannot read, which were skipped: 1 .xyz"]
 
 
 def test_a_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:

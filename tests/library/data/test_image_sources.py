@@ -64,7 +64,10 @@ def test_a_class_may_have_the_name_of_a_part(tmp_path: Path, folders: str) -> No
     ("folders", "message"),
     [
         ("* photos/*", "the folder 'photos' in .* has the classes cat, dog once more"),
-        ("train/*s test/*", "'test' of .* has the classes cat, dog, and the part 'train' only cats, dogs"),
+        (
+            "train/*s test/*",
+            "'test' of .* has the classes cat, dog, but the training set has only cats, dogs",
+        ),
         ("train/* test/unknown", "'test' of .* has the classes unknown"),
     ],
 )
@@ -76,8 +79,12 @@ def test_folders_that_cannot_be_classes_are_refused(tmp_path: Path, folders: str
 @pytest.mark.parametrize(
     ("folders", "table", "message"),
     [
-        ("train/* test/* test/fox", None, "has the classes fox, which the part 'train' lacks"),
-        ("north/cat south/dog", None, "north, south are classes; if they are clients, write 'by: folder'"),
+        ("train/* test/* test/fox", None, "has the classes fox, which the training set lacks"),
+        (
+            "north/cat south/dog",
+            None,
+            "north, south are read as classes; if they are clients, write 'by: folder'",
+        ),
         ("part1 part2", "file,label\npart1/0.png,a\n", "labels.csv is not used"),
         ("all", "id,age,label\n0,30,a\n1,40,b\n", "the images beside the table are not used"),
     ],
@@ -163,7 +170,7 @@ def test_a_damaged_image_is_named_left_out_and_counted(
     file = save(tmp_path, "*") / "cat" / "2.png"
     file.write_bytes(file.read_bytes()[:50])
     assert sum(len(y) for part in ("train", "test") for _, y in images(tmp_path, part=part)) == 19
-    assert caplog.messages == [f"1 of 20 images are left out: {file} (damaged)"]
+    assert caplog.messages == [f"1 of 20 images were skipped: {file} (damaged)"]
 
 
 def test_a_table_names_files_and_labels(tmp_path: Path) -> None:

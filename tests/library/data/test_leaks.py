@@ -90,7 +90,7 @@ def test_wide_rows_are_copies_only_if_all_their_columns_are_equal(differing):
 
 def test_copies_of_texts_are_counted():
     rows = pd.DataFrame({"text": [f"the text number {at % 300}" for at in range(600)], "label": ROWS.label})
-    assert "texts for testing and validation are copies" in only_note(rows, text="text")
+    assert "test and validation texts are copies" in only_note(rows, text="text")
 
 
 @pytest.mark.extra
@@ -109,7 +109,7 @@ def test_copies_of_image_files_are_counted(tmp_path):
 )
 def test_a_column_that_counts_the_rows_is_named_once(numbers):
     rows = ROWS.assign(No=numbers, label=np.where(numbers < np.median(numbers), "a", "b"))
-    assert only_note(rows).startswith("the column 'No' counts the rows")
+    assert only_note(rows).startswith("the column 'No' looks like a row number")
     assert read(rows, ignore=["No"]).leaks == []
 
 

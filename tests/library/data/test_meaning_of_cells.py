@@ -145,7 +145,7 @@ def test_ambiguous_new_rows_are_read_as_in_the_training(run) -> None:
 
 @pytest.mark.parametrize("change", [{"oxygen": "82"}, {"oxygen": 82}, {"weight": "154 lb"}, {"dose": "2%"}])
 def test_another_unit_is_an_error(run, change) -> None:
-    with pytest.raises(ValueError, match=f"the column '{next(iter(change))}' .* the training had"):
+    with pytest.raises(ValueError, match=f"the column '{next(iter(change))}' .* the training data had"):
         federated.load(run.folder).predict(ROW | change)
 
 
@@ -165,7 +165,7 @@ def test_predictions_warn_of_unknown_categories_and_have_no_formulas(run, capsys
     assert main(["predict", str(run.folder), "new.csv", "--proba", "--id", "name"]) == 0
     header, row = csv.reader(capsys.readouterr().out.splitlines()[-2:])
     assert (header[-2:], row[1], row[2][:2]) == (["'=False", "'=True"], "'@x\\x1b", "'=")
-    assert f"has unknown categories, which count as missing: {word}" in caplog.text
+    assert f"has unknown categories, which are treated as missing: {word}" in caplog.text
 
 
 def test_the_statistics_have_no_formulas() -> None:
@@ -184,7 +184,7 @@ def test_rows_keep_numbers_and_guard_texts() -> None:
 def test_a_decimal_sign_among_whole_numbers_gets_a_note_if_only_other_columns_prove_it(first, notes) -> None:
     Path("t.csv").write_text(f"x;y\n{first};0,5\n3,120;1,5\n")
     found = read("t.csv", target=False, test=0, validation=0).source.notes
-    assert sum("'3,120' in 'x' is read as a fraction" in each for each in found) == notes
+    assert sum("'3,120' in 'x' is read as a decimal number" in each for each in found) == notes
 
 
 def test_a_command_escapes_the_cells_that_its_warnings_and_errors_quote(monkeypatch, capsys) -> None:

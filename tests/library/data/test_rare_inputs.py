@@ -60,4 +60,4 @@ def test_rows_without_a_client_are_left_out_with_a_warning(
 ) -> None:
     data = table(tmp_path, "clinic,x,y\na,1,0\na,2,1\n,3,0\nb,4,1\n,5,0\n", by="clinic", target="y")
     assert [label for _, label in samples(data)] == [0, 1, 1]
-    assert "2 rows are left out, as they have no 'clinic'" in caplog.text
+    assert "rows with no 'clinic' were dropped (2 in total)" in caplog.text

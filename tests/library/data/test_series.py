@@ -224,15 +224,18 @@ def test_the_summary_counts_gaps_and_the_warnings_name_short_series() -> None:
     steps = [*range(50), 51, *range(60, 106), 0, 1, 2]
     table = counting(step=steps, meter=["long"] * 97 + ["brief"] * 3)
     data = read(table, time_column="step", series="meter", **FORECAST)
-    assert "2 in the order of step, with 1 gap and 1 uneven step" in dict(data.describe())["series"]
-    assert data.warnings == ["some series are left out, as a window needs 6 consecutive rows: brief"]
+    assert "2, ordered by step, with 1 gap and 1 uneven step" in dict(data.describe())["series"]
+    assert data.warnings == ["some series were dropped because a window needs 6 consecutive rows: brief"]
 
 
 @pytest.mark.parametrize(
     ("options", "message"),
     [
         ({"window": None}, "'horizon' needs windows"),
-        ({"window": 80}, "needs 82 training rows of one series without a gap, and the most are 70"),
+        (
+            {"window": 80},
+            "needs 82 training rows of one series without a gap, and the longest stretch has 70",
+        ),
         ({"time_column": "twice"}, "most times in the column 'twice' occur more than once.*'series'"),
         ({"target": "state"}, "needs numbers to forecast"),
         ({"target": False}, "needs a column to forecast"),

@@ -130,12 +130,12 @@ def test_cells_have_the_value_that_a_reader_sees(cells: list[str], options: Any,
 
 def test_a_note_names_the_short_spellings_that_stay_separate_where_others_are_joined() -> None:
     file = save("gene,answer\n" + "AA,Ja\nAa,ja\naa,ja\nAA,nein\nAa,nein\naa,Nein\n" * 5)
-    (note,) = [note for note in read(file).source.notes if "stay separate" in note]
+    (note,) = [note for note in read(file).source.notes if "different categories" in note]
     assert note.endswith("write 'rename: {answer: {Ja: ja}}'")
 
     rename = {"answer": {"Ja": "ja"}}
     assert set(columns(file, rename=rename)["answer"]) == {"ja", "nein"}
-    assert not [note for note in read(file, rename=rename).source.notes if "stay separate" in note]
+    assert not [note for note in read(file, rename=rename).source.notes if "different categories" in note]
 
 
 @pytest.mark.parametrize(
@@ -203,7 +203,7 @@ def test_inputs_are_scaled_by_the_training_rows_alone() -> None:
     assert [each.tolist() for each in data.arrays()] == [[[-1, 1, 0], [1, 0, 1], [0, 0, 0]], [0, 1, 2]]
     assert data.arrays("test")[0].tolist() == [[98, 0, 1]]
     assert data.encode([{"C": "v", "A": 4}]).tolist() == [[2, 0, 1]]
-    assert data.warnings == ["1 rows are left out: the column 'y' of t.csv has no label for them"]
+    assert data.warnings == ["rows with no label in the column 'y' of t.csv were dropped (1 in total)"]
     assert ("note", "the model gets the labels 1, 2, 3 as 0 to 2") in data.describe()
 
 
@@ -263,7 +263,7 @@ def test_commas_and_spaces_in_labels_may_be_lists() -> None:
 
     assert labelled("a,b", "b,c").schema.classes == ["a", "b", "c"]
     assert labelled("car, used", "car, new").schema.classes == ["car, new", "car, used"]
-    assert "'sea sun' is one class" in labelled("sea sun", "sea", "sun").targets.notes[0]
+    assert "'sea sun' is read as one class" in labelled("sea sun", "sea", "sun").targets.notes[0]
     assert "'missing: [NA]'" in labelled("cat", "dog", "NA").warnings[0]
 
 

@@ -204,7 +204,7 @@ def test_a_dataset_must_have_a_length() -> None:
     def without_length(dataset: bases.Dataset) -> Iterable[int]:
         return iter([1])
 
-    with pytest.raises(TypeError, match="no dataset"):
+    with pytest.raises(TypeError, match="not a dataset"):
         DatasetViewFactory(numbers(), converters=[without_length])
 
 

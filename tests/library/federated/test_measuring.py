@@ -68,7 +68,7 @@ def test_a_run_has_a_result_if_clients_have_no_test_part(host: Host, caplog: Any
     trainers: Any = [(EpochTrainer(), {"model": Walker(), "dataset": [0], "dataset_validation": [3]})]
     options: Any = {"metric": "clients.loss", "evaluate_every": 1, "test_at_clients": is_asked_for}
     assert Federation(host, trainers, **options).run()["clients.val_loss"] == 2
-    assert ("the result lacks the test on the clients' 'dataset_test'" in caplog.text) == is_asked_for
+    assert ("the result has no scores on the clients' 'dataset_test'" in caplog.text) == is_asked_for
     assert "DatasetViewFactory" not in caplog.text
 
 

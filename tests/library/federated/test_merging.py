@@ -174,7 +174,7 @@ def test_the_server_does_not_test_a_model_of_which_clients_keep_a_part(
     app = start(Client(), algorithm={"type": "fedbn", "options": {"local": "head"}}, model=WithHead())
     with caplog.at_level(logging.WARNING):
         assert app.run() == {}
-    assert "the server does not test the model: with the algorithm fedbn" in caplog.text
+    assert "the server does not evaluate the model: with the algorithm fedbn" in caplog.text
 
 
 def test_an_aggregator_of_ones_own_may_return_anything(start: Start) -> None:
@@ -341,7 +341,7 @@ def test_a_client_whose_training_has_no_finite_loss_has_failed(start: Start) -> 
 
     app = start(reports(loss=np.float32("nan")), reports(loss=0.1, auc=np.nan))
     app.run()
-    assert app.next_round()["failed"] == {client(0): "the loss of its training is nan"}
+    assert app.next_round()["failed"] == {client(0): "its training loss is nan"}
 
 
 def test_the_log_tells_that_a_trainer_may_ignore_the_algorithm(

@@ -111,7 +111,7 @@ def test_poisson_sampling_needs_a_selector_that_knows_the_probability(run: Run) 
         def select_client(self, _: Any, count: Any = None, without: Any = ()) -> Any:
             return members(self)
 
-    with pytest.raises(rml.CallerError, match="that of this actor lacks the argument 'probability'"):
+    with pytest.raises(rml.CallerError, match="this actor's selector lacks the argument 'probability'"):
         run(client_selector=Everybody(), options={"sampling": "poisson"})
 
 

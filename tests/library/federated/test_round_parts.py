@@ -303,7 +303,7 @@ def test_a_run_ends_when_its_goal_is_reached(goal: Goal, rounds: int, reason: st
 
 
 def test_the_error_for_an_unreported_metric_lists_the_others() -> None:
-    with pytest.raises(ValueError, match=r"no role reports the metric 'acc' .*known are 'accuracy'"):
+    with pytest.raises(ValueError, match=r"no role reports the metric 'acc' .*available: 'accuracy'"):
         run(Goal("acc"), 0.1)
     with pytest.raises(ValueError, match=r"'metric' is acuracy, .*did you mean 'accuracy'"):
         Goal("acuracy")

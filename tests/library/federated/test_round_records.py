@@ -86,7 +86,10 @@ def test_a_client_without_samples_is_named_once_and_is_no_longer_lost(log: Log, 
     merging, this = begun(log, secure=secure)
     for each in (answer(A, lost=True), answer(A, EMPTY), answer(A, EMPTY)):
         merging.take(each, this)
-    assert (log.warnings, this.lost) == (["a/trainer has no samples for training, and takes no part"], set())
+    assert (log.warnings, this.lost) == (
+        ["a/trainer has no training samples, so it does not take part"],
+        set(),
+    )
 
 
 def test_a_client_that_has_got_samples_counts_again_with_its_bytes(log: Log) -> None:

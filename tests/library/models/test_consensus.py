@@ -120,7 +120,7 @@ def test_without_corrections_the_rounds_come_near_the_fit_on_all_rows() -> None:
     ("estimator", "options", "text"),
     [
         (Ridge(positive=True), {}, "cannot keep the weights"),
-        (Ridge(), {"fit": print}, "cannot go on training"),
+        (Ridge(), {"fit": print}, "cannot continue training"),
     ],
 )
 def test_least_squares_that_the_rounds_cannot_reach_are_refused(

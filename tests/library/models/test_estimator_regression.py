@@ -31,5 +31,5 @@ def test_a_fitted_estimator_keeps_its_weights() -> None:
 
 
 def test_an_estimator_without_a_warm_start_is_refused() -> None:
-    with pytest.raises(TypeError, match="BayesianRidge cannot go on training"):
+    with pytest.raises(TypeError, match="BayesianRidge cannot continue training"):
         EstimatorModel(BayesianRidge(), 1, task="regression")

@@ -97,7 +97,7 @@ def test_each_scaler_needs_a_scale() -> None:
 
 @pytest.mark.parametrize("estimator", [RidgeClassifier(), RandomForestClassifier(1, random_state=0)], ids=str)
 def test_an_estimator_needs_weights_and_a_warm_start(estimator: Any) -> None:
-    with pytest.raises(TypeError, match="cannot go on training from a mean of weights"):
+    with pytest.raises(TypeError, match="cannot continue training from averaged weights"):
         weights_of(copy.deepcopy(estimator).fit(X, Y))
 
 

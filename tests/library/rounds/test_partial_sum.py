@@ -129,7 +129,7 @@ def test_an_answer_to_an_earlier_model_needs_a_valid_late_weight():
     answer = Answer(CLIENTS[0], message, {"update": {"w": np.full(1, 2.0)}, "data_size": 1})
     assert aggregation.begin({"w": np.zeros(1)}).add(answer)
     total = aggregation.begin({"w": np.full(1, 10.0)})
-    with pytest.raises(ValueError, match="c0/trainer has trained another model"):
+    with pytest.raises(ValueError, match="c0/trainer trained a different model"):
         total.add(answer)
     for weight in (-1, np.nan, np.inf):
         with pytest.raises(ValueError, match=f"'late_weight' is {weight}"):
@@ -213,14 +213,14 @@ def test_with_noise_the_earlier_answer_of_a_client_that_was_asked_again_is_refus
     total.requests(CLIENTS[:1])
     (message,) = noisy([], MODEL | {"w": np.full(50, 1e6)}).requests(CLIENTS[:1]).values()
     update = Pipeline(NOISE).pack(MODEL, message.payloads["update"], ROLE)[0]
-    with pytest.raises(ValueError, match="another model"):
+    with pytest.raises(ValueError, match="a different model"):
         total.add(Answer(CLIENTS[0], message, {"update": update, "data_size": 1}))
     (equal,) = noisy([]).requests(CLIENTS[:1]).values()
     assert total.add(Answer(CLIENTS[0], equal, {"update": update, "data_size": 1}))
 
 
 def test_with_noise_the_clients_do_not_test_the_model():
-    with pytest.raises(ValueError, match="more of a client than the noise hides"):
+    with pytest.raises(ValueError, match="more about a client than the noise hides"):
         Evaluation(Aggregation(ROLE, updates=NOISE)).at_clients(SimpleNamespace(get_params=lambda: MODEL))
 
 

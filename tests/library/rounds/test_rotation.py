@@ -223,7 +223,7 @@ def test_a_fleet_of_one_cohort_ends_if_its_rounds_need_the_failing_site(fleet_of
 
 
 @pytest.mark.parametrize("architecture", ["with_rounds", "with_turns"])
-@pytest.mark.parametrize(("size", "text"), [(3, "always fail"), (1000, "sites have all failed")])
+@pytest.mark.parametrize(("size", "text"), [(3, "always fail"), (1000, "sites all failed")])
 def test_a_run_fails_with_the_error_if_all_sites_fail(fleet_of, architecture, size, text):
     fleet = getattr(fleet_of(size), architecture)(2, 5)
     fleet.on_training = failing()
@@ -317,7 +317,7 @@ def noise(**options):
 
 def test_delta_is_checked_against_the_fleet(fleet_of):
     fleet = fleet_of(1000, online=4).with_rounds(2, 1, updates=noise(multiplier=1, delta=0.01))
-    with pytest.raises(CallerError, match="may give away one of 1000 clients"):
+    with pytest.raises(CallerError, match="may expose one of 1000 clients"):
         fleet.run()
     assert not fleet.trainings
 
@@ -407,7 +407,7 @@ def test_a_failing_validation_or_test_leaves_the_model(fleet_of, caplog):
     fleet.run()
     assert len(fleet.tested_on("test")) == 8
     assert fleet.model.w[0] == pytest.approx(replayed(fleet.cohorts))
-    assert "the result lacks the test" in caplog.text
+    assert "the result has no scores" in caplog.text
 
 
 def test_the_last_round_is_always_validated(fleet_of):

@@ -223,10 +223,7 @@ def test_below_the_threshold_a_round_begins_again_with_others_and_new_secrets(
 
     administrator.forge = doom
     params = study.run()
-    assert (
-        f"round 1 begins again, with new secrets: 2 of 4 clients are left in the phase '{phase}'"
-        in caplog.text
-    )
+    assert f"round 1 restarts with new secrets: 2 of 4 clients are left in the phase '{phase}'" in caplog.text
     first, second = (server.plan.keys for server in administrator.memory)
     assert len(second.keys() - first.keys()) == 2
     assert len({key for keys in (*first.values(), *second.values()) for key in keys[:3]}) == 8 * 3

@@ -169,7 +169,7 @@ def test_a_client_refuses_a_threshold_above_the_number_of_clients() -> None:
 @pytest.mark.parametrize("sharers", [[B, C, D], [A, B, C, "new/trainer"]])
 def test_a_client_masks_only_for_a_list_with_itself_and_without_strangers(sharers: list[str]) -> None:
     (each := Sum(4, signed=False)).run(until="mask")
-    with pytest.raises(ValueError, match="does not follow from that of the last phase"):
+    with pytest.raises(ValueError, match="does not follow from the last phase's list"):
         each.call(A, "mask", sharers=sharers)
     with pytest.raises(ValueError, match="out of order"):  # there is no second attempt
         each.call(A, "mask")

@@ -241,7 +241,7 @@ def test_no_phase_runs_twice(phase: str) -> None:
 def test_a_client_masks_only_with_all_genuine_shares() -> None:
     each = Sum(4)
     each.run(until="mask")
-    with pytest.raises(ValueError, match="not those of this client's neighbours"):
+    with pytest.raises(ValueError, match="do not belong to this client's neighbours"):
         each.call(A, "mask", boxes={})
     with pytest.raises(ValueError, match="too few"):
         each.call(B, "mask", sharers=[B], boxes={})

@@ -241,7 +241,7 @@ def test_a_run_on_rabbitmq_without_keys_says_so_once(
     actors.broker = broker_url
     logged_warnings.clear()
     Study(actors).run(2)
-    assert caplog.text.count("secure-sum has no signing keys") == 1
+    assert caplog.text.count("secure aggregation has no signing keys") == 1
 
 
 def test_a_round_does_not_begin_again_for_ever(actors: Actors) -> None:

@@ -136,4 +136,4 @@ def test_a_sum_does_not_wait_for_silent_clients_for_ever(host: Host) -> None:
     with pytest.raises(TooFewClientsError) as raised:
         SecureSums(caller, timeout_s=0.05).ask(ids, "count", rml.Message({}, {}))
     end.set()
-    assert raised.value.failed == dict.fromkeys(ids, "it has not answered within 0.05 s ('timeout_s')")
+    assert raised.value.failed == dict.fromkeys(ids, "it did not answer within 0.05 s ('timeout_s')")

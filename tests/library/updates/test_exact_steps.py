@@ -130,7 +130,7 @@ def test_the_server_adds_noise_to_the_sum_of_the_updates_and_to_that_of_the_vote
 
 def test_delta_must_be_less_than_one_in_all_clients() -> None:
     assert Noise(1, delta=0.25).end(cohort(3)) is None
-    with pytest.raises(ValueError, match="may give away one of 4 clients; write 3e-03 or less"):
+    with pytest.raises(ValueError, match="may expose one of 4 clients; write 3e-03 or less"):
         Noise(1, delta=0.25).end(cohort(4))
 
 

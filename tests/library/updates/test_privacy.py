@@ -362,6 +362,7 @@ def test_the_norm_adapts_to_the_updates(host: Host) -> None:
         ),
         (private(multiplier=1), {"late_weight": 0.5}, "'late_weight' would reveal more"),
         (private(multiplier=1), {"evaluate_every": 2}, "'evaluate_every' would reveal more"),
+        (private(multiplier=1), {"metric": "clients.loss"}, "'metric' is clients.loss, but differential"),
         ([], {"sampling": "random"}, "'sampling' is 'random'; write fixed or poisson"),
     ],
 )
@@ -374,12 +375,12 @@ def test_invalid_privacy_steps_are_refused(updates: Any, options: Any, reason: s
     ("noise", "options", "reason"),
     [
         ({"multiplier": 0.3, "epsilon": 1}, {}, r"one round costs epsilon .* write 'multiplier: 3\.\d+'"),
-        ({"multiplier": 1, "delta": 0.5}, {}, "'delta' is 0.5, which may give away one of 4 clients"),
+        ({"multiplier": 1, "delta": 0.5}, {}, "'delta' is 0.5, which may expose one of 4 clients"),
         ({"multiplier": 1, "at": "clients", "together": 4}, {}, "write 'at_least: 4', or 'together: 2'"),
         (
             {"multiplier": 1, "at": "clients"},
             {"clients": 0.5, "sampling": "poisson"},
-            "'sampling: poisson' protects nobody from a server",
+            "'sampling: poisson' gives no protection against the server",
         ),
         ({"multiplier": 1}, {"sampling": "poisson", "clients": 2}, "'clients' is 2; write a share"),
         ({"multiplier": 1}, {"merger": CoordinateMedian}, "the merger is CoordinateMedian"),

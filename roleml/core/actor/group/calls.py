@@ -85,7 +85,7 @@ class GroupCalls:
         for member, pending in self._answers(name, Kind.SERVICE, channel, members, on_error, should_retry):
             value, error = self._outcome(pending)
             if error is not None and on_error is ErrorHandlingStrategy.IGNORE:
-                logger.warning("%s is left out of the results: %s", member.target, error)
+                logger.warning("%s is excluded from the results: %s", member.target, error)
                 continue
             if error is not None and on_error is not ErrorHandlingStrategy.KEEP:
                 raise error

@@ -53,7 +53,10 @@ def task_notes(plan: Plan) -> Iterator[str]:
         reason = "the model predicts classes"
     else:
         reason = "the model predicts one number"
-    yield f"the labels are whole numbers, read for {task} since {reason}. To change that, set 'task'"
+    yield (
+        f"the labels are whole numbers, and the task is assumed to be {task} because {reason}. To change "
+        "this, set 'task'"
+    )
 
 
 @advisory("the task of the loss")
@@ -64,8 +67,8 @@ def task_warnings(plan: Plan) -> Iterator[str]:
     task = task_of_loss(plan)
     if task not in (None, plan.schema.task) and not choose_model(plan).predicts_labels:
         yield (
-            f"the labels are whole numbers, read for {plan.schema.task}, but the loss is for {task}, so the "
-            f"run has no scores; write 'task: {task}'"
+            f"the labels are whole numbers, and the task is assumed to be {plan.schema.task}, but the loss "
+            f"is for {task}, so the run has no scores; write 'task: {task}'"
         )
 
 

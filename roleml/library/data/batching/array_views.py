@@ -143,7 +143,7 @@ def _split_by_labels(labels: Array, options: DataOptions) -> tuple[Array, Parts]
     labels = _class_labels_as_int(labels)
     alpha = options.alpha
     if labels.ndim == 1 and np.isnan(labels).any():
-        raise ValueError(f"sample {np.isnan(labels).argmax()} has no label; leave out such samples")
+        raise ValueError(f"sample {np.isnan(labels).argmax()} has no label; remove such samples")
     are_classes = has_classes(labels)
     if alpha is not None and not are_classes:
         raise ValueError(f"alpha={alpha} divides classes, and these labels have no classes; remove it")

@@ -39,8 +39,8 @@ _MOST_PERSISTENT_WORKERS = 32
 #: After a batch with larger targets, freed memory goes back to the system.
 _TRIMMED_FROM_BYTES = 2 << 20
 BEGAN_WITH_FIRST_ITEMS = (
-    "this run began to read its stream in each pass, and the whole stream has another test part; to continue "
-    "it, add 'in_steps: true' to the options of all parts of its data"
+    "this run began to read its stream in each pass, and the whole stream has a different test set; to "
+    "continue it, add 'in_steps: true' to the options of all splits of its data"
 )
 
 
@@ -324,8 +324,8 @@ class Batches(DatasetBatchView):
             if self.is_for_training and share.sample_source.is_random:
                 warn_once(
                     logger,
-                    "this run is not reproducible: the dataset draws random numbers, and 'prefetch' reads it "
-                    "in a thread beside the training; replace 'prefetch' with 'loader_workers'",
+                    "this run is not reproducible: the dataset draws random numbers, and 'prefetch' reads "
+                    "it in a background thread; replace 'prefetch' with 'loader_workers'",
                 )
             read = _prefetch(self.__read, index_batches, self.prefetch)
         else:

@@ -106,8 +106,8 @@ class StreamShare(_ShareOfStreams):
     def check_records(self) -> None:
         raise option_error(
             "of",
-            "is records, which draws each record with the same chance, and a stream has its own order; "
-            "use a dataset with an index, or protect whole clients",
+            "is records, which draws each record with the same chance, and a stream has its own order; use "
+            "a dataset with an index, or use client-level DP",
         )
 
 
@@ -201,7 +201,7 @@ class StreamBatches(Batches):
         for number, batch in enumerate(self._read_pass(shuffle=self._shuffles_epochs), 1):
             if number == _SUSPICIOUS_BATCHES and may_be_endless:
                 warn_once(
-                    logger, "an epoch of a stream goes on and on; an endless stream needs 'local_steps'"
+                    logger, "an epoch of a stream is still running; an endless stream needs 'local_steps'"
                 )
             yield batch
         self._batch_count = number
@@ -227,7 +227,7 @@ class StreamBatches(Batches):
         pending = list(islice(items, size + 2))
         if not pending:
             raise ValueError(
-                "a stream has no items for a further pass; let its __iter__ begin anew each time"
+                "a stream has no items for a further pass; make its __iter__ start over each time"
             )
         while len(pending) >= (size if self.drop_last else 1):
             joins_last = self.joins_single and len(pending) == size + 1 > 2

@@ -73,9 +73,9 @@ def may_have_channels_last(shape: Sequence[int], samples: Array | None) -> bool:
 def axis_warning(shape: Sequence[int]) -> str:
     """Return the warning that `normalize` has taken axis 1 for the channels of samples with this shape."""
     return (
-        f"'normalize' takes axis 1 of {_batch_shape(shape)} for the channels, and scales each of its "
-        f"{shape[0]:,} entries; if the last axis has the sensors or colours, write 'channel_axis: -1', and "
-        "else 'channel_axis: 1'"
+        f"'normalize' treats axis 1 of {_batch_shape(shape)} as the channels, and scales each of its "
+        f"{shape[0]:,} entries; if the last axis has the sensors or colours, write 'channel_axis: -1'. "
+        "Otherwise, write 'channel_axis: 1'"
     )
 
 

@@ -64,8 +64,8 @@ def warning_for_names(pieces: Sequence[Piece]) -> str:
         return ""
     options = [f"{part}={paths if paths[1:] else paths[0]!r}" for part, paths in suspects.items()]
     return Quoting.of(
-        "data with the name of a held-out part are a client, and are trained on; if they are for testing, "
-        "take them out of the clients",
+        "data named like a validation or test set are treated as a client, and are trained on; if they are "
+        "for testing, take them out of the clients",
         ", ".join(options),
     )
 

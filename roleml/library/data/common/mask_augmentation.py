@@ -69,7 +69,8 @@ def misalignment_warnings(transforms: Sequence[Any], augment_count: int) -> list
         if at >= augment_count:
             if moves:
                 warnings.append(
-                    f"'transforms' has {names[0]}, which leaves the targets; 'augment' moves both"
+                    f"'transforms' has {names[0]}, which moves the samples but not their targets; use "
+                    "'augment', which moves both"
                 )
         elif any(map(_POLICIES.search, names)) or (moves and not _is_v2(transform)):
             raise option_error(

@@ -136,7 +136,7 @@ class ReadOptions:
     stride: Annotated[
         int | None,
         Option(
-            "the number of rows from one window to the next; by default 1",
+            "the number of rows between the starts of two windows; by default 1",
             group=HelpGroup.SERIES,
             minimum=1,
             in_tests="used",
@@ -153,7 +153,7 @@ class ReadOptions:
     reconstruct: Annotated[
         bool | None,
         Option(
-            "learn to reconstruct a table's rows or windows; the default of a training with 'target: false'",
+            "learn to reconstruct a table's rows or windows; the default with 'target: false'",
             group=HelpGroup.SERIES,
             in_tests="used",
         ),
@@ -178,7 +178,7 @@ class ReadOptions:
     schema: Annotated[
         dict[str, Any] | None,
         Option(
-            "the classes, columns and scales that all clients use",
+            "the classes, columns and scaling that all clients use",
             group=HelpGroup.READING,
             in_tests="refused",
         ),
@@ -193,7 +193,7 @@ class ReadOptions:
         ),
     ] = None
     ignore: Annotated[
-        list[str] | None, Option("columns to leave out", group=HelpGroup.TABLES, for_statistics=True)
+        list[str] | None, Option("columns to ignore", group=HelpGroup.TABLES, for_statistics=True)
     ] = None
     types: Annotated[
         dict[str, Any] | None,
@@ -226,7 +226,7 @@ class ReadOptions:
     header: Annotated[
         int | None,
         Option(
-            "the line with the names of the columns, from 1; 0 for none",
+            "the line with the column names, counted from 1; 0 for none",
             group=HelpGroup.TABLES,
             minimum=0,
             for_statistics=True,
@@ -239,7 +239,10 @@ class ReadOptions:
     decimal: Annotated[
         str | None,
         Option(
-            "the decimal sign: '.' or ','", group=HelpGroup.TABLES, choices=(".", ","), for_statistics=True
+            "the decimal separator: '.' or ','",
+            group=HelpGroup.TABLES,
+            choices=(".", ","),
+            for_statistics=True,
         ),
     ] = None
     dates: Annotated[
@@ -266,8 +269,8 @@ class ReadOptions:
     valid: Annotated[
         dict[str, Any] | None,
         Option(
-            "the valid range by column, as in {temp: [-40, 125]}; other values count as missing. "
-            "Its flag is --valid-ranges",
+            "the valid range by column, as in {temp: [-40, 125]}; other values are treated as missing. Its "
+            "flag is --valid-ranges",
             group=HelpGroup.TABLES,
             for_statistics=True,
         ),
@@ -319,7 +322,7 @@ class ReadOptions:
     ignore_index: Annotated[
         int | None,
         Option(
-            "the label that is not a class; by default that of the loss",
+            "the label to ignore; by default the loss function's ignore_index",
             group=HelpGroup.READING,
             in_tests="used",
         ),
@@ -337,7 +340,8 @@ class ReadOptions:
     loader_workers: Annotated[
         int | None,
         Option(
-            "the processes that read a dataset or images for a client; by default its loader's num_workers",
+            "the number of processes that read a dataset or images for a client; by default its loader's "
+            "num_workers",
             group=HelpGroup.RUNNING,
             in_tests="used",
             minimum=0,
@@ -458,7 +462,7 @@ class DataOptions(BatchOptions, ReadOptions):
     seed: Annotated[
         int,
         Option(
-            "changes the division among clients and the order of batches",
+            "the seed for dividing the samples among clients and for the batch order",
             group=HelpGroup.USUAL,
             copied_to_sweeps=False,
             for_statistics=True,
@@ -467,7 +471,7 @@ class DataOptions(BatchOptions, ReadOptions):
     normalize: Annotated[
         bool | None,
         Option(
-            "scale inputs to mean 0 and deviation 1; default for tables",
+            "scale inputs to mean 0 and standard deviation 1; default for tables",
             group=HelpGroup.READING,
             in_tests="used",
         ),
@@ -608,7 +612,7 @@ def check_part(part: str, validation: float | None = None) -> None:
     if part not in PARTS:
         raise ValueError(f"unknown part {part!r}: choose 'train', 'validation' or 'test'")
     if part == "validation" and validation == 0:
-        raise ValueError("there is no part 'validation'; add 'validation: 0.1' to the options of all parts")
+        raise ValueError("there is no validation set; add 'validation: 0.1' to the options of all splits")
 
 
 def listed(value: Any) -> list[Any]:

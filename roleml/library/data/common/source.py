@@ -32,7 +32,10 @@ class MissingItemError(ValueError):
     """An item is None, and no scan has left it out."""
 
     def __str__(self) -> str:
-        return "an item of the dataset is None; remove 'classes', so that a scan leaves such items out"
+        return (
+            "an item of the dataset is None; remove 'classes', so that RoleML scans the dataset and skips "
+            "such items"
+        )
 
 
 class Selection(Protocol):

@@ -185,7 +185,7 @@ class Workers:
                 if method == "fork":
                     raise
                 obstacle = f"the data cannot be sent to another process ({error})"
-        warn_once(logger, f"the data are read without workers, since {obstacle}")
+        warn_once(logger, f"the data are read without worker processes, because {obstacle}")
         return None, map(reading.read_here, jobs)
 
 

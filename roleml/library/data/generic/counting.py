@@ -90,7 +90,7 @@ class Passes:
             if size == 0 and data is self._iterator:
                 raise ValueError(
                     f"the data, a {type(data).__qualname__}, can be read only once, and are used up; return "
-                    "a list of the batches, or an object whose __iter__ begins anew"
+                    "a list of the batches, or an object whose __iter__ starts over each time"
                 )
         if size is not None:
             self.samples = size

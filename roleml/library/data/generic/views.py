@@ -295,8 +295,8 @@ def DatasetViewFactory(  # noqa: N802 - it was a class, and configurations use i
             source = load(converter, Callable)(source)
     if converters and not isinstance(source, Dataset):
         raise TypeError(
-            f"the converters returned a {type(source).__qualname__}, which is no dataset: "
-            "it needs both __getitem__ and __len__"
+            f"the converters returned a {type(source).__qualname__}, which is not a dataset: it needs both "
+            "__getitem__ and __len__"
         )
     with noted("this is the 'modifier' of a DatasetViewFactory"):
         loaded_modifier = load(modifier, Callable)

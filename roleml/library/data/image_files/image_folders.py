@@ -55,17 +55,21 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions, held_out: Collec
             has_client_folders = False
             warnings.append(
                 f"the folders {top_names} of {root} are read as classes, but they contain the same folders; "
-                "if they are clients, write 'by: folder', or else list the 'classes'"
+                "if they are clients, write 'by: folder'. Otherwise, list the 'classes'"
             )
         elif has_client_folders and options.by is None and not classes:
-            notes.append(f"the folders {top_names} are clients; if they are classes, list them in 'classes'")
+            notes.append(
+                f"the folders {top_names} are read as clients; if they are classes, list them in 'classes'"
+            )
         elif not has_client_folders and not classes:
             _refuse_nested_copy(root, placed_images)
             if (
                 all(len(entry.names) > 1 for entry in placed_images)
                 and len({entry.names[1] for entry in placed_images}) > 1
             ):
-                notes.append(f"the folders {top_names} are classes; if they are clients, write 'by: folder'")
+                notes.append(
+                    f"the folders {top_names} are read as classes; if they are clients, write 'by: folder'"
+                )
         for file, names, own_part in placed_images:
             has_client = has_client_folders and len(names) > 1  # the test images may be those of all clients
             if has_client_folders and not has_client and (part or own_part or "train") == "train":
@@ -186,7 +190,7 @@ def _find_labelled_images(root: Path, classes: Collection[str], warnings: list[s
             + (f"; Pillow cannot read the files there ({unread})" if other_suffixes else "")
         )
     if other_suffixes:
-        warnings.append(f"{root} has files that Pillow cannot read, and they are left out: {unread}")
+        warnings.append(f"{root} has files that Pillow cannot read, which were skipped: {unread}")
     first_by_folder: dict[Path, PlacedFile] = {}
     for image in {image.file.parent: image for image in labelled}.values():
         other = first_by_folder.setdefault(image.file.parent.resolve(), image)
@@ -199,7 +203,7 @@ def _find_labelled_images(root: Path, classes: Collection[str], warnings: list[s
     lost = {image.file for image in images} - {image.file for image in labelled}
     if lost:
         warnings.append(
-            f"{len(lost):,} images are left out, as they are not in the folder of a class and a part: "
+            f"{len(lost):,} images were skipped because they are outside the class and split folders: "
             f"{some(sorted(lost), 3)}"
         )
     return labelled

@@ -78,7 +78,7 @@ class ImageFiles:
             file = self._files[index]
             if pixels is None:
                 damaged.append(f"{file} ({reason})")
-                logger.info("%s is left out: %s", file, cause)
+                logger.info("%s was skipped: %s", file, cause)
                 source.parts[index] = LEFT_OUT
                 continue
             if has_more_pages:
@@ -91,11 +91,11 @@ class ImageFiles:
         if len(damaged) == len(self._files):
             raise ValueError(f"none of the images can be read: {some(damaged, 3)}")
         if damaged:
-            text = f"{len(damaged):,} of {len(self._files):,} images are left out"
+            text = f"{len(damaged):,} of {len(self._files):,} images were skipped"
             source.warnings.append(Quoting.of(text, some(damaged, 20)))
         if multi_page_files:
-            warning = Quoting(f"only the first page is read of {some(multi_page_files, 3)}")
-            warning.unquoted = "only the first page is read of some images"
+            warning = Quoting(f"only the first page is read from {some(multi_page_files, 3)}")
+            warning.unquoted = "only the first page is read from some images"
             source.warnings.append(warning)
         if 0 < brightest < 0.07:
             source.warnings.append(

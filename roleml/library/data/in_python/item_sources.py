@@ -131,22 +131,25 @@ class ItemSource(Source, ABC):
             else:
                 target = "there is no target"
             yield (
-                f"of the fields {some(layout.keys)}, the model gets {some(layout.columns)}, and {target}; "
-                "else set 'columns' and 'target'"
+                f"of the fields {some(layout.keys)}, the model gets {some(layout.columns)}, and {target}. "
+                "To change this, set 'columns' and 'target'"
             )
         if datasets.raw and schema.task != "custom" and not options.task:
-            yield f"the target is read for {schema.task}; else set 'task'"
+            yield f"the task is assumed to be {schema.task}. To change this, set 'task'"
         if datasets.are_streams:
             yield (
-                "the numbers are of some items of each stream; an epoch reads a stream "
-                "to its end, so an endless one needs 'local_steps'"
+                "the counts cover only some items of each stream; an epoch reads a stream to its end, so an "
+                "endless one needs 'local_steps'"
             )
         if any(each.are_only_reading for each in datasets.of_streams):
             yield "a stream can be read only once, so each epoch trains on its stored copy"
         if not datasets.is_scanned:
             yield "with 'classes', the items are not scanned, so the run has no baseline"
         if datasets.has_sampler(train):
-            yield f"the {some(datasets.samplers)} draws from each client's training part, and not in tests"
+            yield (
+                f"the {some(datasets.samplers)} draws from each client's training set, and is not used for "
+                "evaluation"
+            )
 
     def notes_for_records(self) -> list[str]:
         return [_RECORDS_OF_STORED_COPY] if self.has_restartable_streams else []
@@ -264,8 +267,8 @@ class RawSource(ItemSource):
         super().check_records(indices)
         raise option_error(
             "of",
-            "is records, which needs items that are pairs of one array and one label, all of the "
-            "same shape; pad the samples in the dataset, or protect whole clients",
+            "is records, which needs items that are pairs of one array and one label, all of the same "
+            "shape; pad the samples in the dataset, or use client-level DP",
         )
 
     def check_preprocessing(self, options: DataOptions) -> None:

@@ -107,10 +107,10 @@ def read_objects(
         has_integers = any(map(is_integer_image_batch, arrays)) or (datasets and datasets.has_pixels)
         if has_integers and not options.pixel_range and options.scale_pixels is None:
             source.notes.append(
-                "the model gets the pixels as floats from 0 to 1; else set 'raw' or 'scale_pixels'"
+                "the model gets the pixels as floats from 0 to 1. To change this, set 'raw' or 'scale_pixels'"
             )
     if datasets is not None and datasets.missing:
-        source.warnings.append(f"the items that are None are left out: {datasets.missing:,}")
+        source.warnings.append(f"items that are None were skipped: {datasets.missing:,}")
     if options.by and not pieces[0].client and source.owners[0] is None:
         raise option_error(
             "by",
@@ -213,7 +213,7 @@ def _concatenate_samples(
         if len(shapes) > 1:
             raise ValueError(
                 f"the labels have different shapes, {some(sorted(shapes), 3)}; give them the same form in "
-                "all parts and clients"
+                "all splits and clients"
             )
         labels = np.concatenate(label_arrays)
     if first.dtype == object:

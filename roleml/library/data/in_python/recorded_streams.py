@@ -87,7 +87,7 @@ class RecordedStream:
         if self._is_consumed and not self._has_ended:
             return None
         reading = None
-        with OptionalSearch("whether a stream begins anew", "the training continues its first reading"):
+        with OptionalSearch("whether a stream starts over", "the training continues its first reading"):
             reading = reopen(self._stream)
         if reading is None:
             self._is_consumed = True

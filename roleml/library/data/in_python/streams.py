@@ -265,8 +265,8 @@ def _with_items(piece: Piece, items: StoredItems) -> Piece:
     """Return a piece with stored items in the place of its stream. A loader keeps its settings."""
     if not len(items):
         raise ValueError(
-            f"a stream for the part {piece.part or 'train'!r} has no items; let its __iter__ begin anew each "
-            "time"
+            f"a stream for the split {piece.part or 'train'!r} has no items; make its __iter__ start over "
+            "each time"
         )
     given = piece.content
     content: Any = items

@@ -21,8 +21,8 @@ from roleml.library.data.in_python.streams import hash_of, have_same_label
 logger = logging.getLogger("roleml.data")
 
 _LOST_ITEMS = (
-    "a stream is too long to be stored and cannot begin anew, so the training would lack its first items; "
-    "let its __iter__ begin anew each time, or use a dataset with an index"
+    "a stream is too long to be stored and cannot start over, so training would miss its first items; make "
+    "its __iter__ start over each time, or use a dataset with an index"
 )
 _GIVES_NOTHING = (
     "a stream has no items any more, or cannot be opened, so the training uses the copy that was stored "

@@ -125,7 +125,7 @@ def _leave_out(rows: TableSource, usable: Array, is_empty: Array, column: str) -
     if not usable.any():
         raise ValueError(f"the column {column!r} is empty, so it cannot order a series; choose another")
     if count:
-        rows.warnings.append(f"{count:,} rows are left out, as they have no {column!r}")
+        rows.warnings.append(f"rows with no {column!r} were dropped ({count:,} in total)")
 
 
 def _separate_overlapping_files(
@@ -146,8 +146,8 @@ def _separate_overlapping_files(
     overlaps = np.asarray((earliest[:, 1:] <= latest_before).any(axis=1))
     if overlaps.any():
         rows.warnings.append(
-            "the held-out files do not begin after the training rows of their series, so they count as other "
-            "series; if they have the same readings, the scores are too good"
+            "the held-out files do not begin after the training rows of their series, so they count as "
+            "other series; if they have the same readings, the scores are too optimistic"
         )
     return timeline.number_series([series, np.where(overlaps[series], parts, 0)])
 
@@ -158,7 +158,7 @@ def _check_repeated_times(windows: WindowSource, is_repeat: Array) -> None:
     name = windows.time_column
     if 2 * np.count_nonzero(shares_time) > len(is_repeat):
         raise ValueError(
-            f"most times in the column {name!r} occur more than once, so the rows are of several series; "
+            f"most times in the column {name!r} occur more than once, so the rows belong to several series; "
             "name the column that tells them apart as 'series', or write 'series: file'. If the time of day "
             "has a column of its own, join it to the date"
         )
@@ -187,7 +187,9 @@ def _drop_incomplete_forecasts(windows: WindowSource, horizon: int) -> None:
     if is_incomplete.any():
         share = is_incomplete.sum() / is_whole.sum()
         amount = f"{share:.0%}" if share >= 0.01 else "less than 1%"
-        windows.warnings.append(f"{amount} of the windows are left out, as a value to forecast is missing")
+        windows.warnings.append(
+            f"{amount} of the windows were dropped because a value to forecast is missing"
+        )
 
 
 def _require_windows(windows: WindowSource, options: DataOptions, begins_stretch: Array) -> None:
@@ -199,7 +201,7 @@ def _require_windows(windows: WindowSource, options: DataOptions, begins_stretch
         found = ""
         if not floors().active:  # a site does not tell the number of its rows
             stretches = np.cumsum(begins_stretch)[windows.row_parts == windows.row_parts.min()]
-            found = f", and the most are {np.bincount(stretches).max():,}"
+            found = f", and the longest stretch has {np.bincount(stretches).max():,}"
         kind = "training rows" if is_split else "rows"
         advice = "pass more rows" if options.schema else f"pass more rows, or lower {sizes}"
         raise ValueError(f"a window needs {needed:,} {kind} of one series without a gap{found}; {advice}")
@@ -225,7 +227,7 @@ def _warn_of_short_series(windows: WindowSource, options: DataOptions) -> None:
     names = [name or grids[file].name for name, file in zip(windows.series_names(short), files, strict=True)]
     needed = windows.window + (options.horizon or 0)
     warning = Quoting.of(
-        f"some series are left out, as a window needs {needed:,} consecutive rows", some(names)
+        f"some series were dropped because a window needs {needed:,} consecutive rows", some(names)
     )
     if floors().active:
         warn_owner(warning)
@@ -242,8 +244,8 @@ def _notes_on_unnamed_columns(windows: WindowSource) -> Iterator[str]:
             continue
         if windows.time_column is None and column.kind == "number" and is_time_name(name):
             yield (
-                f"the column {name!r} is an input, and the rows keep their written order; if it is their "
-                f"time, write 'time_column: {name}' to sort them and to find gaps"
+                f"the column {name!r} is an input, and the rows keep their order in the file; if it is "
+                f"their time, write 'time_column: {name}' to sort them and to find gaps"
             )
         elif is_group_name(name) and _changes_within_series(windows, column.at):
             yield (
@@ -262,14 +264,14 @@ def _changes_within_series(windows: WindowSource, place: int) -> bool:
 
 
 def _summarise(windows: WindowSource, options: DataOptions, steps: timeline.Steps) -> str:
-    """Return a text such as "2 in the order of date, with 1 gap; a window has 96 rows"."""
-    text = f"{windows.series.max() + 1:,} in the order of {windows.time_column or 'their files'}"
+    """Return a text such as "2, ordered by date, with 1 gap; each window has 96 rows"."""
+    text = f"{windows.series.max() + 1:,}, ordered by {windows.time_column or 'position in the file'}"
     if windows.time_column is not None:
         gaps = int(np.count_nonzero(steps.is_gap | steps.is_repeat))
         text += f", with {counted(gaps, 'gap') if gaps else 'no gaps'}"
     if steps.is_uneven.any():
         text += f" and {counted(int(steps.is_uneven.sum()), 'uneven step')}"
-    text += f"; a window has {counted(windows.window, 'row')}"
+    text += f"; each window has {counted(windows.window, 'row')}"
     if options.horizon:
         text += f", and forecasts the next {options.horizon:,}"
     return text

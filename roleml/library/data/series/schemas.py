@@ -42,5 +42,5 @@ def why_records_are_exposed(schema: Schema) -> str | None:
     if schema.window:
         return "record-level DP protects one sample, but a row is in many windows"
     if schema.reconstructs:
-        return "record-level DP cannot protect a client's own scales, which depend on each of its rows"
+        return "record-level DP cannot protect a client's local scaling, which depends on each of its rows"
     return None

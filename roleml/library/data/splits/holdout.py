@@ -47,8 +47,8 @@ def drop_samples_without_group_or_time(source: Source, options: DataOptions) -> 
             array = "an array with each sample's group, or " if option == "group" else ""
             raise option_error(
                 option,
-                f"is {name!r}, but the {source.noun} have no columns; pass {array}a table, which may "
-                "name image files, or pass your own parts as 'test' and 'validation'",
+                f"is {name!r}, but the {source.noun} have no columns; pass {array}a table, which may name "
+                "image files, or pass your own splits as 'test' and 'validation'",
             )
         is_empty = keys == NO_GROUP if option == "group" else np.isnan(keys)
         lacking = is_empty & (source.parts == 0)
@@ -60,7 +60,7 @@ def drop_samples_without_group_or_time(source: Source, options: DataOptions) -> 
         if lacking.any():
             source.parts[lacking] = LEFT_OUT
             what = option if isinstance(name, SampleValues) else repr(name)
-            source.warnings.append(f"{lacking.sum():,} {source.noun} are left out, as they have no {what}")
+            source.warnings.append(f"{source.noun} with no {what} were dropped ({lacking.sum():,} in total)")
 
 
 def hold_out(
@@ -92,9 +92,9 @@ def hold_out(
         if len(values) == 2:
             advice = "add 'validation: 0'"
         else:
-            advice = "pass your own part as 'test'"
+            advice = "pass your own test set as 'test'"
         raise ValueError(
-            f"{subject}, which has too few different values: {len(values)} for {len(fractions) + 1} parts; "
+            f"{subject}, which has too few different values: {len(values)} for {len(fractions) + 1} splits; "
             f"choose another column, or {advice}"
         )
     if times is None:
@@ -181,8 +181,8 @@ def _refuse_groups_in_two_splits(message_prefix: str, parts: Array, groups: Arra
         count = np.count_nonzero(both != NO_GROUP)
         if count:
             raise ValueError(
-                f"{message_prefix}, but the data define their own parts, and {count:,} of its values are in "
-                f"both {PARTS[first]!r} and {PARTS[second]!r}; pass the data as one part, or remove 'group'"
+                f"{message_prefix}, but the data define their own splits, and {count:,} of its values are "
+                f"in both {PARTS[first]!r} and {PARTS[second]!r}; pass the data unsplit, or remove 'group'"
             )
 
 
@@ -200,6 +200,6 @@ def _refuse_overlap_in_time(
     latest[-1] = latest.max()  # for the samples of no client
     for part in np.unique(parts[is_predefined & (times < latest[owner])]):
         raise ValueError(
-            f"{message_prefix}, but the data define the part {PARTS[part]!r}, which has samples from "
-            "before the end of the training part; pass the data as one part, or remove 'time_column'"
+            f"{message_prefix}, but the data define the split {PARTS[part]!r}, which has samples from "
+            "before the end of the training set; pass the data unsplit, or remove 'time_column'"
         )

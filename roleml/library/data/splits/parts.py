@@ -293,7 +293,9 @@ class Parts:
                 "others are held out; lower 'clients', or remove it",
             )
         if len(self.clients) > owner_count:
-            advice = held_out_warning or "remove 'clients', or write 'by: false' to divide all samples anew"
+            advice = held_out_warning or (
+                "remove 'clients', or write 'by: false' to redistribute all samples"
+            )
             raise option_error(
                 "clients",
                 f"is {len(self.clients)}, but the data have {owner_count} clients of their own; {advice}",

@@ -68,6 +68,6 @@ def apply_min_count(indices: Array, part: str, labels: Array | None, train: Arra
     if part in ("train", "all"):
         site.require_rows(len(indices))
     elif 0 < len(indices) < site.least_rows:
-        warn_once(logger, f"its rule 'min_count' leaves out the part {part!r}, which has too few rows")
+        warn_once(logger, f"its rule 'min_count' leaves out the split {part!r}, which has too few rows")
         return indices[:0]
     return indices

@@ -116,7 +116,9 @@ class Targets:
             self.task, self._encode_classes
         )
         if self.task == "classification" and _are_soft(labels[self.usable]):
-            self.notes.append("the labels are shares, and the largest of each sample is its class")
+            self.notes.append(
+                "the labels are probabilities, so each sample's class is the one with the highest value"
+            )
             labels = np.eye(labels.shape[1])[labels.argmax(axis=1)]
         if len(source.target) > 1 and self.task == "multilabel":
             self.classes = source.target
@@ -270,13 +272,15 @@ class Targets:
             unseen = np.setdiff1d(present, trained)
             if not len(trained) or not len(unseen):
                 continue
-            message = f"the part {part!r} of {name} has the classes {some(self.classes[at] for at in unseen)}"
+            message = (
+                f"the split {part!r} of {name} has the classes {some(self.classes[at] for at in unseen)}"
+            )
             if len(unseen) == len(present) and len(trained) > 1 and not self._listed_classes:
                 raise ValueError(
-                    f"{message}, and the part 'train' only {some(self.classes[at] for at in trained)}; use "
-                    "the same names in both, or name only the data for training"
+                    f"{message}, but the training set has only {some(self.classes[at] for at in trained)}; "
+                    "use the same names in both, or name only the data for training"
                 )
-            self._warn_of_classes(f"{message}, which the part 'train' lacks")
+            self._warn_of_classes(f"{message}, which the training set lacks")
 
     def _warn_of_classes(self, text: str) -> None:
         """Add a warning that tells which classes occur. Under `min_count`, only the site's owner gets it."""
@@ -318,7 +322,7 @@ class Targets:
             raise ValueError(f"{self._where} has no labels; choose another 'target'")
         if is_unlabelled.any():
             self.warnings.append(
-                f"{is_unlabelled.sum():,} {self._noun} are left out: {self._where} has no label for them"
+                f"{self._noun} with no label in {self._where} were dropped ({is_unlabelled.sum():,} in total)"
             )
 
     def _guess_task(self, labels: Array) -> str:
@@ -338,7 +342,8 @@ class Targets:
                 else:
                     other = "classification"
                 self.notes.append(
-                    f"the labels are whole numbers, read for {task}; else write 'task: {other}'"
+                    f"the labels are whole numbers, and the task is assumed to be {task}. To change this, "
+                    f"write 'task: {other}'"
                 )
             return task
         if labels.dtype == object:
@@ -350,7 +355,9 @@ class Targets:
                 return "multilabel"
             listing = next((name for name in sorted(names) if {name} != set(name.split()) <= names), None)
             if listing:
-                self.notes.append(f"{listing!r} is one class; if it is a list, write 'task: multilabel'")
+                self.notes.append(
+                    f"{listing!r} is read as one class; if it is a list, write 'task: multilabel'"
+                )
             if len(names) > max(20, len(labels) / 2) and not self.classes:
                 raise ValueError(
                     f"{self._where} has {len(names):,} values in {len(labels):,} {self._noun}, which "
@@ -374,7 +381,10 @@ class Targets:
             other = "classification"
         is_plain = are_classes and are_consecutive and values[0] == 0 and len(values) <= _FEW_CLASSES
         if 2 < len(values) <= len(labels) / 2 and not is_plain:
-            self.notes.append(f"the labels are whole numbers, read for {task}; else write 'task: {other}'")
+            self.notes.append(
+                f"the labels are whole numbers, and the task is assumed to be {task}. To change this, write "
+                f"'task: {other}'"
+            )
         return task
 
     def _encode_classes(self, labels: Array) -> tuple[Array, Array]:
@@ -404,15 +414,17 @@ class Targets:
         codes = np.where(is_class[codes], codes, 0)
         if "NA" in names and not self._listed_classes:
             self._warn_of_classes(
-                f"{self._where} has the class 'NA'; if it marks a gap, write 'missing: [NA]'"
+                f"{self._where} has the class 'NA'; if it marks a missing value, write 'missing: [NA]'"
             )
         if len(self.classes) == 1:
-            self._warn_of_classes(f"{self._where} has only the class {names[0]!r}, so every model is right")
+            self._warn_of_classes(
+                f"{self._where} has only the class {names[0]!r}, so any model scores perfectly"
+            )
         elif labels.dtype != object and not self._listed_classes and not np.array_equal(y, labels):
             if self._source.target or self._source.files:
                 hint = ""
             else:
-                hint = "; else set 'raw'"
+                hint = ". To keep them unchanged, set 'raw'"
             self.notes.append(f"the model gets the labels {some(names)} as 0 to {len(names) - 1}{hint}")
         return y, codes.reshape(len(codes), -1).max(axis=1)
 

@@ -57,7 +57,9 @@ class TextFile:
         self.encoding = encoding or self._find_encoding()
         self.notes = []
         if self.encoding == "cp1252" != encoding:
-            self.notes.append(f"{path} is read as Western European text (cp1252); else set 'encoding'")
+            self.notes.append(
+                f"{path} is read as Western European text (cp1252). If that is wrong, set 'encoding'"
+            )
 
     def lines(self) -> Generator[str, None, None]:
         """Yield the lines with their ends. Raises ValueError if the file has another encoding."""

@@ -51,7 +51,7 @@ def far_value_warnings(table: Table, scales: ColumnScales) -> list[str]:
         median = np.nanmedian(np.concatenate([values for _, values in far]))
         warnings.append(
             f"most values in the column {name!r} of {files} lie far outside the training data: their median "
-            f"is {median:.4g}, and the model has learnt {mean:.4g} ± {deviation:.4g}; check their unit"
+            f"is {median:.4g}, but the model was trained on {mean:.4g} ± {deviation:.4g}; check their unit"
         )
     return warnings
 

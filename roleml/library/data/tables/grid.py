@@ -183,11 +183,15 @@ def grid_of_rows(
 
     grid = Grid(name, unique_names(cells), chunks)
     if has_row_names:
-        grid.note("the header is one cell shorter than the rows, so their first cell is read as their name")
+        grid.note(
+            "the header is one cell shorter than the rows, so each row's first cell is read as the row name"
+        )
     if header is None and options.header is None:
-        grid.note("there is no header, so the columns are named 1, 2 and so on; else set 'header'")
+        grid.note(
+            "there is no header, so the columns are named 1, 2 and so on. If there is one, set 'header'"
+        )
     if begin > (header is not None) and options.header is None and begin < len(first_rows):
-        grid.note(f"the rows begin in line {first_rows[begin][0]}; else set 'header'")
+        grid.note(f"the data rows start on line {first_rows[begin][0]}. If that is wrong, set 'header'")
     return grid
 
 
@@ -350,12 +354,12 @@ def _data_rows(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid
             continue
         if len(cells) < width and not noted_short_row:
             noted_short_row = True
-            grid.note(f"line {line} is the first with too few cells; its last columns count as missing")
+            grid.note(f"line {line} is the first with too few cells; its last columns are treated as missing")
         yield from possible_footer
         yield row
         possible_footer.clear()
     if possible_footer:
-        grid.note(f"the totals or remarks from line {possible_footer[0][0]} on are left out")
+        grid.note(f"the totals or remarks from line {possible_footer[0][0]} on were ignored")
     for total, count in totals.items():
         if count > 1 and "total" in total.lower():
             grid.note(f"{count:,} rows with {total!r} are read as samples; remove them if they are summaries")

@@ -109,7 +109,7 @@ class Encoder:
         if floors().min_count > 1 and len(table.grids) > 1:  # a single row could decide on a file's name
             files = "the table"
         message = f"the column {name!r} of {files} has unknown categories"
-        warning = Quoting.of(f"{message}, which count as missing", some(sorted(unknown)))
+        warning = Quoting.of(f"{message}, which are treated as missing", some(sorted(unknown)))
         if floors().min_count > 1:
             warn_owner(warning)
             kind = category_caveat_kind(column, table.rows[:, column.at], is_known)

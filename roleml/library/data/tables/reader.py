@@ -262,9 +262,9 @@ def _use_texts(source: TableSource, texts: list[str], answers: list[str]) -> Non
     table = source.table
     if len(source.inputs) > 1 and not (source.has_conversations and texts == source.inputs):
         raise ValueError(
-            f"the column {texts[0]!r} of {table.grids[0].name} has texts, which cannot be one of several "
-            f"inputs; write 'text: {texts[0]}' or 'types: {{{texts[0]}: category}}'. For a language model's "
-            "answers, also name their column as 'target', and write 'task: text'"
+            f"the column {texts[0]!r} of {table.grids[0].name} contains text, which cannot be combined with "
+            f"other inputs; write 'text: {texts[0]}' or 'types: {{{texts[0]}: category}}'. For a language "
+            "model's answers, also name their column as 'target', and write 'task: text'"
         )
     source.noun = "texts"
     if source.has_conversations:
@@ -277,7 +277,7 @@ def _use_texts(source: TableSource, texts: list[str], answers: list[str]) -> Non
         source.labels = None
         if is_empty.any():
             source.parts[is_empty] = LEFT_OUT
-            source.warnings.append(f"{is_empty.sum():,} rows are left out, as they have no {answers[0]!r}")
+            source.warnings.append(f"rows with no {answers[0]!r} were dropped ({is_empty.sum():,} in total)")
 
 
 def _without(names: Sequence[str], others: Sequence[str]) -> list[str]:
@@ -301,7 +301,7 @@ def _assign_clients_and_splits(
         if "train" in parts.values() and all(parts.values()) and not source.parts.any():
             source.parts[:] = [PARTS.index(parts.get(word, "train")) for word in table.values(name)]
             source.structure.append(name)
-            source.notes.append(f"the column {name!r} names the parts")
+            source.notes.append(f"the column {name!r} assigns each row to a split")
     if len(client_columns) > 1:
         raise option_error("by", f"has {len(client_columns)} columns; write one")
     for name in client_columns:
@@ -314,7 +314,7 @@ def _assign_clients_and_splits(
             )
         if lacks_client.any():
             source.parts[lacks_client] = LEFT_OUT
-            source.warnings.append(f"{lacks_client.sum():,} rows are left out, as they have no {name!r}")
+            source.warnings.append(f"rows with no {name!r} were dropped ({lacks_client.sum():,} in total)")
 
 
 def _guess_target(source: TableSource, candidates: list[str], optional: bool) -> list[str]:
@@ -334,7 +334,8 @@ def _guess_target(source: TableSource, candidates: list[str], optional: bool) ->
         absent_from_tests = []
     if len(absent_from_tests) == 1 and not usual_targets:
         source.notes.append(
-            f"the target is {absent_from_tests[0]!r}, which {tests[0].name} lacks; else set 'target'"
+            f"the target is {absent_from_tests[0]!r}, which {tests[0].name} lacks. To choose another, set "
+            "'target'"
         )
         return absent_from_tests
     only_texts = all(source.table.columns[name].kind == "text" for name in rest)
@@ -344,7 +345,7 @@ def _guess_target(source: TableSource, candidates: list[str], optional: bool) ->
         name for grid in source.table.grids if grid not in tests for name in _without(rest, grid.names)
     ]
     rest = _without(rest, lacking) or rest
-    source.notes.append(f"the target is the last column, {rest[-1]!r}; else set 'target'")
+    source.notes.append(f"the target is the last column, {rest[-1]!r}. To choose another, set 'target'")
     return rest[-1:]
 
 
@@ -362,17 +363,17 @@ def _guess_inputs(source: TableSource, candidates: list[str]) -> list[str]:
         name for name in non_identifiers if key_of(name) == "text" and table.columns[name].kind == "text"
     ]
     if texts and source.target and all(table.columns[name].kind == "category" for name in inputs):
-        source.notes.append(f"the only input is the column {texts[0]!r}; else set 'columns'")
+        source.notes.append(f"the only input is the column {texts[0]!r}. To choose others, set 'columns'")
         return texts
     empty = [
         name for name, column in table.columns.items() if not column.filled and name not in source.structure
     ]
     if empty:
-        source.notes.append(f"not used, as empty or binary: {some(empty)}")
+        source.notes.append(f"ignored as empty or binary data: {some(empty)}")
     unused = _without(names, inputs)
     if unused:
         source.notes.append(
-            f"not used, as texts or identifiers: {some(unused)}; else set 'columns' or 'text'"
+            f"ignored as text or IDs: {some(unused)}. To use them, list them in 'columns' or 'text'"
         )
     return inputs
 
@@ -449,5 +450,7 @@ def _images_from_column(
 
     tables = [piece.content if isinstance(piece.content, Path) else Path.cwd() / "table" for piece in pieces]
     table_of_each_row = np.array(tables, object).repeat(source.table.sizes).tolist()
-    source.notes.append(f"the column {column!r} names the images; else list it in 'ignore'")
+    source.notes.append(
+        f"the column {column!r} is read as image file names. If that is wrong, list it in 'ignore'"
+    )
     return read_listed_images(source, source.table.values(column).tolist(), table_of_each_row, options)

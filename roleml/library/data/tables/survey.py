@@ -204,18 +204,23 @@ class ColumnSurvey:
             self._style = (proven or choices)[0]
             if cell and self._has_integers and self._style in cell and self._style not in self.styles:
                 self.grid.note(
-                    f"{cell!r} in {self.name!r} is read as a fraction, like the other columns; if its sign "
-                    "separates thousands, remove it"
+                    f"{cell!r} in {self.name!r} is read as a decimal number, like the other columns; if "
+                    "that is a thousands separator, remove it"
                 )
         elif not proven and trained_style in choices:
             self._style = str(trained_style)
             if kind == "number" and trained_style not in cell:
                 value = name_of(parse_number(cell)[0][self._style])
-                self.grid.note(f"{cell!r} is read as {value}, as in the training; else set 'decimal'")
+                self.grid.note(
+                    f"{cell!r} is read as {value}, as in training. If that is wrong, set 'decimal'"
+                )
         elif kind == "number" and not proven and (delimiter == "," or (delimiter != ";" and "." in cell)):
             self._style = "."
             if "," in cell:
-                self.grid.note(f"the comma in {cell!r} separates thousands; else set 'decimal'")
+                self.grid.note(
+                    f"the comma in {cell!r} is read as a thousands separator. If it is a decimal comma, set "
+                    "'decimal'"
+                )
         else:
             raise ValueError(
                 f"{cell!r} in the column {self.name!r} of {self.grid.name} can be read in two ways; set "
@@ -247,20 +252,19 @@ class ColumnSurvey:
         others = sorted(units - {training_unit})
         if others:
             if not training_unit and len(units) == 1 and others[0] not in _SCALING_UNITS:
-                self.grid.note(f"{where} has the unit {others[0]!r}, and had none in the training")
+                self.grid.note(f"{where} has the unit {others[0]!r}, but had none in training")
                 return
             problem = f"the unit {others[0]!r}"
         elif training_unit not in _SCALING_UNITS or not self.has_unitless or self._percent:
             return
         elif training_unit == "%" and self._typed and max_magnitude <= 1:
-            self.grid.note(f"{where} had percent signs in the training, so 0.5 is read as 50%")
+            self.grid.note(f"{where} had percent signs in training, so 0.5 is read as 50%")
             return
         else:
             problem = "numbers without a unit"
         raise ValueError(
-            f"{where} of {self.grid.name} has {problem}, and the training had "
-            f"{repr(training_unit) if training_unit else 'no unit'}; convert the values to the form of the "
-            "training"
+            f"{where} of {self.grid.name} has {problem}, but the training data had "
+            f"{repr(training_unit) if training_unit else 'no unit'}; convert the values to match"
         )
 
     def values(self, kind: str, cells: Any, lines: Sequence[int]) -> Array:

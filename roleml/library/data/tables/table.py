@@ -284,7 +284,9 @@ class Table:
         column.categories = [canonical[word] for word in column.codes]
         joined = next((words for words in variants.values() if len(words) > 1), None)
         if joined:
-            self.notes.append(f"spellings such as {joined[0]!r} and {joined[1]!r} in {name!r} count as one")
+            self.notes.append(
+                f"spellings such as {joined[0]!r} and {joined[1]!r} in {name!r} are treated as one category"
+            )
             self._note_separate_spellings(name, column)
 
     def _note_separate_spellings(self, name: str, column: Column) -> None:
@@ -294,8 +296,8 @@ class Table:
             usual = most_frequent.setdefault(word.lower(), word)
             if usual != word:
                 self.notes.append(
-                    f"{usual!r} and {word!r} in {name!r} stay separate; if they mean the same, write "
-                    f"'rename: {{{name}: {{{word}: {usual}}}}}'"
+                    f"{usual!r} and {word!r} in {name!r} are treated as different categories; if they mean "
+                    f"the same, write 'rename: {{{name}: {{{word}: {usual}}}}}'"
                 )
                 return
 

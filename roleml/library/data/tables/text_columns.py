@@ -59,4 +59,4 @@ def unused_text_notes(grids: Sequence[Grid], used: Sequence[str]) -> list[str]:
     if not unused:
         return []
     advice = "to use them, list a prompt's columns in 'text', and name its answer as 'target'"
-    return [f"the texts in {', '.join(map(repr, unused))} are left out; {advice}"]
+    return [f"the text in {', '.join(map(repr, unused))} is ignored; {advice}"]

@@ -304,7 +304,7 @@ class PretrainedModel(SimpleTorchModel):
         cut = sum(each.has_answer(start=limit) for each in encoded)
         if cut:
             share = f"{cut:,} of {len(encoded):,} checked rows"
-            yield f"the limit of {limit} tokens has cut off answers in {share}; to keep them, {advice}"
+            yield f"the limit of {limit} tokens truncated answers in {share}; to keep them, {advice}"
 
     def __encode(self, conversations: Iterable[Conversation]) -> list[EncodedConversation]:
         return [self._answers.encode(each, whole_answers=self.__whole_answers) for each in conversations]
@@ -374,7 +374,7 @@ class PretrainedModel(SimpleTorchModel):
         limit = self._max_tokens
         encoded = self.__encode(samples)
         cut = sum(each.has_answer(start=limit) for each in encoded)
-        _warn_of_rows(cut, "the length limit has cut off answers; raise 'max_tokens' in 'model_args'")
+        _warn_of_rows(cut, "the length limit truncated answers; raise 'max_tokens' in 'model_args'")
         for kind, count in sorted(Counter(kind for each in encoded for kind in each.lost).items()):
             _warn_of_rows(count, self.__lost_text_warning(kind))
         sequences = [sequence for each in encoded for sequence in each.sequences]
@@ -452,7 +452,7 @@ def _load_for_texts(name: str | None, user_module: Any, task: str, outputs: int,
             module = user_module()
         name = name or getattr(module, "name_or_path", None)
     if not name:
-        raise ValueError("the data are texts, and the model has no tokenizer; use a model of Hugging Face")
+        raise ValueError("the data are texts, and the model has no tokenizer; use a Hugging Face model")
     try:
         if user_module is None:
             cls: Any = transformers.AutoModelForCausalLM

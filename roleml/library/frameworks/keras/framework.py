@@ -150,7 +150,7 @@ def _check_options(trial: Trial) -> None:
         raise option_error(name, f"has no effect on a Keras model; {_IN_KERAS[name]}")
     if trial.options.of == "records":
         raise option_error(
-            "of", "is records, which needs torch's hooks, and a Keras model has none; protect whole clients"
+            "of", "is records, which needs torch's hooks, and a Keras model has none; use client-level DP"
         )
     algorithm = trial.rounds.algorithm_with_hooks
     if algorithm:

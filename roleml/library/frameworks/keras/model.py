@@ -224,9 +224,7 @@ class KerasModel:
             return keras.losses.get(loss)
         loss = as_definition(loss)
         if not callable(loss):
-            raise option_error(
-                "loss", "is not a loss of Keras; pass a name, or set it in 'compile'", TypeError
-            )
+            raise option_error("loss", "is not a Keras loss; pass a name, or set it in 'compile'", TypeError)
         if isinstance(loss, type):
             return loss()
         return loss

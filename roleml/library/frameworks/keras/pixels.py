@@ -29,7 +29,7 @@ def keras_pixel_warnings(trial: Trial, data: Data | None, model: Any) -> Iterato
     elif has_pixels and choice is None:
         yield (
             "RoleML divides pixels by 255, and Keras does not; if the model scales them itself, as with "
-            "preprocess_input, write 'scale_pixels: false', and else 'scale_pixels: true'"
+            "preprocess_input, write 'scale_pixels: false'. Otherwise, write 'scale_pixels: true'"
         )
 
 

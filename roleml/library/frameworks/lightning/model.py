@@ -687,7 +687,7 @@ def _adjusted(trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
                     group["lr"] = group.get("min_lr", group["lr"])
                 warn_once(
                     logger,
-                    f"{type(scheduler).__name__} has ended before the run, and keeps its last, low rate; "
+                    f"{type(scheduler).__name__} ended before the run did, and keeps its last, low rate; "
                     "for a new cycle, begin a run with 'start_from'",
                 )
             if "lr" in options or has_ended:

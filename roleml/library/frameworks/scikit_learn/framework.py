@@ -94,8 +94,8 @@ class ScikitLearn(Framework):
         yield from linear_models.class_weight_warnings(trial, model.estimator)
         if self.solves(arguments) and "metric" in trial.given:
             yield (
-                "'metric' is measured, but chooses no round: the rounds converge to the fit on all rows, so "
-                "the result is the last model"
+                "'metric' is reported, but does not select a round: the rounds converge to the fit on all "
+                "rows, so the result is the last model"
             )
 
     def solves(self, arguments: Mapping[str, Any]) -> str | None:

@@ -44,7 +44,7 @@ def weights_of(estimator: Any) -> dict[str, Any]:
                 weights[f"{attribute}{layer}"] = np.array(array)
         return weights
     if not hasattr(estimator, "coef_") or "warm_start" not in options:
-        raise TypeError(f"{name} cannot go on training from a mean of weights; {_SUITABLE}")
+        raise TypeError(f"{name} cannot continue training from averaged weights; {_SUITABLE}")
     if options.get("solver") == "liblinear" or options.get("average"):
         if options.get("average"):
             option = "average"
@@ -191,7 +191,7 @@ class EstimatorModel:
         if self._has_closed_form and options["positive"]:
             raise TypeError(f"the rounds cannot keep the weights of {name} positive; remove that argument")
         if "warm_start" not in options and not self._has_closed_form:
-            raise TypeError(f"{name} cannot go on training from a mean of weights; {_SUITABLE}")
+            raise TypeError(f"{name} cannot continue training from averaged weights; {_SUITABLE}")
         if is_classifier(estimator) == (self._task == "regression"):
             raise TypeError(
                 f"{name} is not for the task {self._task}; change the model, or the option 'task'"

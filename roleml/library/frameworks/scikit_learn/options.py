@@ -14,7 +14,7 @@ FOR_ALL_ROUNDS = "for all rounds"
 UNTIL_CONVERGED = "until converged"
 #: the reason why the option `downloads` is refused for an estimator without `partial_fit`
 NOT_FOR_WHOLE_FITS = (
-    "is for models that learn in small steps, and this estimator is fitted anew in each round, so a delayed "
+    "is for models that learn in small steps, and this estimator is refitted in each round, so a delayed "
     "change would count several times; remove it"
 )
 #: the options of linear models and perceptrons on which predictions, or the shapes of weights, depend

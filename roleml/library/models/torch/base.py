@@ -179,7 +179,9 @@ class SimpleTorchModel(FreeableModel, ABC):
         if self.skip_frozen:
             mismatched = self._params_of(self.module).keys() ^ params.keys()
             if mismatched:
-                raise KeyError(f"the parameters are not those that the model trains: {sorted(mismatched)}")
+                raise KeyError(
+                    f"the parameters differ from the ones that the model trains: {sorted(mismatched)}"
+                )
         incompatible_keys = self.module.load_state_dict(params, strict=False)
         if any(incompatible_keys) and not self.skip_frozen:
             # this raises torch's error, unless only second names of tied weights were missing

@@ -111,9 +111,9 @@ class StepOptions:
         if isinstance(scaler, _CountingScaler) and scaler.has_skipped_most():
             warn_once(
                 logger,
-                "fp16 has skipped most of the steps of a client's epoch, since the gradients "
-                "overflowed. Each client's scaler skips steps until its scale fits, so a client with few "
-                "steps in the whole run learns little; if the scores are poor, use 'precision: bf16' or none",
+                "fp16 skipped most steps of a client's epoch because the gradients overflowed. Each "
+                "client's scaler skips steps until its scale fits, so a client with few steps in the whole "
+                "run learns little; if the scores are poor, use 'precision: bf16' or none",
             )
 
     def saved_parts(self) -> dict[str, Any]:

@@ -35,7 +35,7 @@ class Absences:
         """Raise UnreachableQuorumError if the time of `limit` has passed."""
         if self.is_out_of_time():
             raise UnreachableQuorumError(
-                f"round {shown_round} has found too few clients within 'max_seconds'; see 'at_least'"
+                f"round {shown_round} found too few clients within 'max_seconds'; see 'at_least'"
             )
 
     def wait(self, shown_round: int, arrivals: int, waited_s: float) -> None:
@@ -55,9 +55,9 @@ class Absences:
             return
         self._has_warned = True
         self._role.logger.warning(
-            "round %d has waited %.0f minutes for clients that are offline or very slow. To go on without "
-            "them, a run needs 'deadline_s' or 'enough', and not 'wait_for_lost'. If most clients are "
-            "offline, 'per_round' or 'at_least' has to be small, and a robust merger may need too many",
+            "round %d has waited %.0f minutes for clients that are offline or very slow. To continue "
+            "without them, set 'deadline_s' or 'enough', and remove 'wait_for_lost'. If most clients are "
+            "offline, lower 'per_round' or 'at_least', and check how many clients a robust merger needs",
             shown_round,
             waited_s / 60,
         )

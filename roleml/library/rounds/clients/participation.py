@@ -147,8 +147,8 @@ def give_up_after_many_outages(shown_round: int, outages: int, clients: int) -> 
     """Raise UnreachableQuorumError if a round has outlasted so many outages that it will hardly succeed."""
     if outages >= max(_MOST_OUTAGES, _MOST_OUTAGES_PER_CLIENT * clients):
         raise UnreachableQuorumError(
-            f"round {shown_round} needs more clients at the same time than are online, and has given up "
-            f"after {outages} outages; make 'at_least' smaller, which is half of the cohort by default"
+            f"round {shown_round} needs more clients at the same time than are online, and gave up after "
+            f"{outages} outages; lower 'at_least', which is half of the cohort by default"
         )
 
 

@@ -174,7 +174,7 @@ def warn_that_all_failed(role: Role, task: str, failed: list[Answer]) -> None:
     if failed:
         first = min(failed, key=lambda answer: answer.client)
         warn_once(
-            role.logger, f"every call of {task!r} has failed; the error of {first.client} is: {first.error}"
+            role.logger, f"every call of {task!r} failed; the error of {first.client} is: {first.error}"
         )
 
 

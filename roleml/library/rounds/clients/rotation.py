@@ -237,7 +237,7 @@ class Rotation:
         """Raise UnreachableQuorumError if all sites seem to fail, or too few others are left."""
         if self._failures_in_a_row >= max(HOPELESS_SITES, HOPELESS_COHORTS * self.sizes.cohort):
             raise UnreachableQuorumError(
-                f"the last {self._failures_in_a_row} sites have all failed, such as {self._last_failure}"
+                f"the last {self._failures_in_a_row} sites all failed, such as {self._last_failure}"
             )
         if self._retired and len({*self._retired, *self.excluded}) >= self.fleet.size():
             raise UnreachableQuorumError("all sites have had the turns that their privacy budget allows")
@@ -306,7 +306,7 @@ class Rotation:
             elif now_s - since_s >= self.sizes.wait_s:
                 del self._queue[site]
                 if started:  # otherwise, the broker may be the cause
-                    self._count_failure(site, f"it has not started within {self.sizes.wait_s:g} s")
+                    self._count_failure(site, f"it did not start within {self.sizes.wait_s:g} s")
 
     def _draw(self, count: int, available: Sequence[str]) -> None:
         """Add up to `count` sites to the queue. Each available site that is free has the same chance."""

@@ -129,7 +129,7 @@ class Baselines:
                         name: each for name, each in tally.scores().items() if isinstance(each, float)
                     }
             except (ValueError, RoleInteractionError) as error:
-                self._role.logger.warning("the baselines lack a test of %s: %s", answer.client, error)
+                self._role.logger.warning("the baselines have no scores from %s: %s", answer.client, error)
                 continue
             if size:
                 found[answer.client.actor_name] = (

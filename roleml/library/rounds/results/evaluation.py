@@ -168,10 +168,10 @@ class Measuring:
             try:
                 total = sums.add_up(held)
             except TooFewClientsError as error:
-                logger.warning("the tests of the clients stay secret: %s", error)
+                logger.warning("the clients' scores stay hidden: %s", error)
                 continue
             for client, reason in total.failed.items():
-                logger.warning("the test of %s is not in the sum: %s", client, reason)
+                logger.warning("the scores of %s are not in the sum: %s", client, reason)
             self._testers -= held.keys() - set(total.clients)
             warn_of_outliers(columns_with_outliers(total.values), logger)
             tests[part] = dict.fromkeys(map(str, total.clients))
@@ -223,10 +223,12 @@ class Measuring:
                 self._testers.add(answer.client)
                 self.clients_validate |= part == "validation"
             except (ValueError, RoleInteractionError) as error:
-                logger.warning("%s has not tested the model: %s", answer.client, error)
+                logger.warning("%s did not evaluate the model: %s", answer.client, error)
                 errors.append(error)
         if errors and len(errors) == len(arrived):
-            raise RuntimeError(f"no client could test the model; the first error: {errors[0]}") from errors[0]
+            raise RuntimeError(
+                f"no client could evaluate the model; the first error: {errors[0]}"
+            ) from errors[0]
 
     def compare_schemas(self, answers: Mapping[Any, Mapping[str, Any]], logger: logging.Logger) -> None:
         """Warn if the training answers of two clients report different classes, columns or scales."""
@@ -337,7 +339,9 @@ class Evaluation(Measuring):
             RuntimeError: the tests of all clients have failed.
         """
         if self._aggregation.updates.private:
-            raise ValueError("a test would reveal more of a client than the noise hides; use 'at_server'")
+            raise ValueError(
+                "an evaluation would reveal more about a client than the noise hides; use 'at_server'"
+            )
         pool = self._aggregation.pool
         sums = self._aggregation.sums
         logger = self._role.logger

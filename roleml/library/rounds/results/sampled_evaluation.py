@@ -80,7 +80,7 @@ class SampledEvaluation(Evaluation):
                 receipts = self._receipts_by_part(answers, self._role.logger).get("test", {})
                 total.add(sums.add_up(receipts))
             except (TooFewClientsError, RuntimeError) as error:
-                self._role.logger.warning("a group of sites is not in the test: %s", error)
+                self._role.logger.warning("a group of sites is missing from the test scores: %s", error)
             sample.counted = len(total.clients)
         if not total.clients:
             return {}

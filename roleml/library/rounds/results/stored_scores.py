@@ -89,9 +89,9 @@ def _warn_of_other_value(stored: Best, renewed: Best, goal: Goal, logger: loggin
     """Warn if a stored round's metric differs from its new measurement by more than rounding."""
     if not math.isclose(renewed.value, stored.value, rel_tol=_ROUNDING):
         logger.warning(
-            "another version of RoleML has stored round %d with the %s %.4g, and this version measures "
-            "%.4g. Either the metric has changed its meaning, or your program has passed other samples. The "
-            "run compares its rounds by the new value, and its record keeps the earlier values",
+            "another version of RoleML stored round %d with the %s %.4g, and this version measures %.4g. "
+            "Either the metric has changed its meaning, or your program has passed other samples. The run "
+            "compares its rounds by the new value, and its record keeps the earlier values",
             stored.round + 1,
             goal.metric,
             stored.value,

@@ -59,7 +59,7 @@ class MaskedSum(PartialSum):
     def next_model(self, known: int | None = None) -> Any:
         """Work like `PartialSum.next_model`. Raises TooFewClientsError if too many clients have left."""
         if not self.complete():
-            raise TooFewClientsError("too many clients have left the secure sum; begin the round again")
+            raise TooFewClientsError("too many clients left the secure sum; begin the round again")
         return super().next_model(known)
 
     def complete(self) -> bool:
@@ -91,7 +91,7 @@ class MaskedSum(PartialSum):
             reason = self._updates.end(this.cohort)
             if reason is not None:
                 raise TooFewClientsError(f"{error}; the round cannot begin again, as {reason}") from error
-            self._role.logger.warning("round %d begins again, with new secrets: %s", this.shown, error)
+            self._role.logger.warning("round %d restarts with new secrets: %s", this.shown, error)
             return False
         self._record_dropouts(total, this)
         if total.values["weight"] > 0:

@@ -166,8 +166,8 @@ class PartialSum:
             raise option_error("late_weight", f"is {late_weight}; write a finite number of at least 0")
         if late_weight is None and self._is_to_other_model(answer):
             raise ValueError(
-                f"{client} has trained another model than that of this sum; leave its answer out, or give "
-                "a 'late_weight'"
+                f"{client} trained a different model from the one in this sum; drop its answer, or give a "
+                "'late_weight'"
             )
         if answer.lost:
             this.lost.add(client)
@@ -565,7 +565,7 @@ class PartialSum:
         """Raise ValueError if a client's training has diverged. Warn if it may have ignored the algorithm."""
         loss = as_number(named(answer.get("metrics")).get("loss"))
         if failed_loss({"loss": loss}):
-            raise ValueError(f"the loss of its training is {loss}")
+            raise ValueError(f"its training loss is {loss}")
         name = self._algorithm.spec["type"]
         if "algorithm" in self._algorithm.options() and answer.keys().isdisjoint(("algorithm", "state")):
             warn_once(

@@ -45,8 +45,8 @@ _LOOKS_PER_TIMEOUT = 20
 _LARGE_REQUEST_BYTES = 256 << 10
 _REPORT_S = 2.0
 UNSIGNED = (
-    "secure-sum has no signing keys: a server or a broker's administrator who forges messages can read "
-    "single clients; see 'roleml broker provision --keys'"
+    "secure aggregation has no signing keys, so a server or broker administrator who forges messages can "
+    "read individual clients' updates; see 'roleml broker provision --keys'"
 )
 
 
@@ -226,7 +226,7 @@ class SecureSums:
                 if self.deadline_s is not None or self._pool.is_away(client):
                     total.lost.add(client)
                 else:
-                    total.failed[client] = f"it has not answered within {self.timeout_s:g} s ('timeout_s')"
+                    total.failed[client] = f"it did not answer within {self.timeout_s:g} s ('timeout_s')"
 
     def _answers_in_time(self, answers: Answers, *, may_download: bool) -> Iterator[Answer]:
         """Yield the answers of a phase, until the round's deadline or a silence of `timeout_s`.

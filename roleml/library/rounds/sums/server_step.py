@@ -63,7 +63,7 @@ class ServerStep:
         self.empty.add(client)
         if client not in self._named:
             self._named.add(client)
-            self.role.logger.warning("%s has no samples for training, and takes no part", client)
+            self.role.logger.warning("%s has no training samples, so it does not take part", client)
 
     def next_model(self, this: Round, known: int, aggregator: Aggregator) -> Any:
         """Return the parameters of the server's model after a round. `known` is the number of all clients."""

@@ -235,7 +235,7 @@ class TaskResultFilter:
             raise RuntimeError(
                 f"the task of {source} failed, and results cannot be retried: give RETRY to the call instead"
             ) from error
-        logger.warning("left out the result of %s, whose task failed: %s", source, error)
+        logger.warning("dropped the result of %s, whose task failed: %s", source, error)
         raise FilteredOut(still_count=True) from error
 
     def transform_source(self, source: RoleInstanceID) -> Any:
