@@ -62,7 +62,7 @@ def test_the_names_follow_the_list_and_the_weights_stay(empty):
         assert torch.equal(
             run.for_client(name).model.weight, without.for_client(f"client{number}").model.weight
         )
-    with pytest.raises(ValueError, match="has no model of the client"):
+    with pytest.raises(ValueError, match="has no model for the client"):
         run.for_client(f"client{empty + 1}")
 
 

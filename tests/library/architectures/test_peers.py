@@ -130,7 +130,7 @@ def test_turns_beyond_the_rounds_are_named():
     run = train(PUSH, devices, clients=2, rounds=8)
     taken = sum(start < 1900 for client in (1, 2) for start in starts_of(client))
     assert run.result["turns"] == taken
-    assert f"taken {taken} turns instead of 16" in (run.folder / "logs.jsonl").read_text()
+    assert f"took {taken} turns instead of 16" in (run.folder / "logs.jsonl").read_text()
 
 
 @pytest.mark.each_value

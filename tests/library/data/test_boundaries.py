@@ -447,7 +447,7 @@ def test_a_column_with_words_has_categories_texts_or_mistakes(cells: list[str], 
 def test_an_unknown_category_has_only_zeros_and_is_named() -> None:
     data = read(file("t.csv", "c,label\nred,0\nblue,1\nred,1\n"), types={"c": ["red", "green"]}, **WHOLE)
     assert data.arrays()[0].tolist() == [[1, 0], [0, 0], [1, 0]]
-    assert [each.endswith("which count as missing: blue") for each in data.warnings] == [True]
+    assert [each.endswith("which are treated as missing: blue") for each in data.warnings] == [True]
 
 
 def test_renamed_classes_keep_the_order_that_a_table_defines() -> None:

@@ -48,9 +48,9 @@ def cells_of(content: str | bytes, name: str = "t.csv", **options: Any) -> tuple
     only_a_header=("a,b", None, []),
     same_names=("a,a,/1,2,3", "a,a 2,unnamed 3/1,2,3", []),
     no_header=("5,7/3,4", "1,2/5,7/3,4", ["there is no"]),
-    title=("Title/a,b,c/1,2,3/4,5,6", "a,b,c/1,2,3/4,5,6", ["the data rows start"]),
-    title_without_header=("Title/7,2,3/4,5,9", "1,2,3/7,2,3/4,5,9", ["there is no", "the data rows start"]),
-    units=("a,b/kg,m/1,2/3,4/5,7", "a,b/1,2/3,4/5,7", ["the data rows start"]),
+    title=("Title/a,b,c/1,2,3/4,5,6", "a,b,c/1,2,3/4,5,6", ["the data rows"]),
+    title_without_header=("Title/7,2,3/4,5,9", "1,2,3/7,2,3/4,5,9", ["there is no", "the data rows"]),
+    units=("a,b/kg,m/1,2/3,4/5,7", "a,b/1,2/3,4/5,7", ["the data rows"]),
     names_of_rows=("a,b/x,1,2/y,3,4/z,5,6", "unnamed 1,a,b/x,1,2/y,3,4/z,5,6", ["the header is"]),
     years=("2019,2020/7,5/3,9", None, []),
     years_in_each_row=("2019,2020/2001,2002", "1,2/2019,2020/2001,2002", ["there is no"]),
@@ -311,7 +311,7 @@ def test_the_target_and_the_inputs_are_guessed_aloud(
     more: Any, options: Any, target: list[str], inputs: list[str], notes: list[str]
 ) -> None:
     found: Any = read_tables([Piece(TABLE | more)], ReadOptions(**options))
-    assert (found.target, found.inputs, [each.partition(";")[0] for each in found.notes]) == (
+    assert (found.target, found.inputs, [each.partition(". To ")[0] for each in found.notes]) == (
         target,
         inputs,
         notes,

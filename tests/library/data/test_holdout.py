@@ -162,7 +162,7 @@ def test_rows_without_a_value_are_left_out_aloud(option, name):
         (ROWS, {"group": "label", "target": "label"}, "'group' names the target"),
         (ROWS, {"time_column": "clinic"}, "'clinic', which is not read as dates or numbers"),
         (ROWS, {"group": "patient", "test": 0, "validation": 0}, "all samples are for training"),
-        (ROWS[ROWS.clinic < "c"], {"group": "clinic"}, "2 for 3 parts; .* add 'validation: 0'"),
+        (ROWS[ROWS.clinic < "c"], {"group": "clinic"}, "2 for 3 splits; .* add 'validation: 0'"),
         (ROWS, {"group": "clinic", "by": "clinic", "clients": 4}, "only 3 of the data's clients train"),
         (ROWS[:900], {"group": "patient", "test": ROWS[900:]}, "in both 'train' and 'test'"),
         (

@@ -101,7 +101,7 @@ def test_copies_of_image_files_are_counted(tmp_path):
         for shade in shades:
             (folder := tmp_path / part / "ab"[shade % 2]).mkdir(parents=True, exist_ok=True)
             Image.new("L", (2, 2), shade).save(folder / f"{part}{shade}.bmp")
-    assert only_note(tmp_path, validation=0).startswith("50% of the images")
+    assert only_note(tmp_path, validation=0).startswith("50% of the test and validation images")
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,9 @@ def test_a_column_that_counts_the_rows_is_named_once(numbers):
 
 
 def test_a_counter_may_begin_anew_in_each_file():
-    assert "'No' counts" in only_note([each.assign(No=range(300)) for each in (ROWS[:300], ROWS[300:])])
+    assert "'No' looks like a row number" in only_note(
+        [each.assign(No=range(300)) for each in (ROWS[:300], ROWS[300:])]
+    )
 
 
 def test_a_date_is_named_until_it_orders_the_parts():

@@ -39,7 +39,7 @@ def test_clients_without_samples_take_no_part(
     app = start(Client(plus(2.0)), Client(NO_SAMPLES), **options)
     with caplog.at_level(logging.WARNING):
         assert app.run(num_rounds=3) == {"accuracy": 6.0}
-    assert caplog.text.count("client1/trainer has no samples") == 1
+    assert caplog.text.count("client1/trainer has no training samples") == 1
     first = app.next_round()
     assert (first["answered"], first["empty"], first["failed"]) == ([client(0)], [client(1)], {})
 
