@@ -109,7 +109,7 @@ def test_a_study_follows_the_manual(
     reader.start("join north").line_with("fingerprint")
     reader.run("--study 1")
     wait_for_offer(Path("roleml-north"), 3)
-    assert "run 3 waits for your decision" in reader.run("runs north")
+    assert "run 3 is waiting for your decision" in reader.run("runs north")
     assert "loss" in reader.run("--try 3")
     reader.run("--approve 3")
     reader.run("stop 3 --device")

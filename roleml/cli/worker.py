@@ -18,8 +18,8 @@ Either may start first. Both need the same secret in ROLEML_PICKLE_KEY, and the 
 The environment variable ROLEML_DEVICE selects a GPU."""
 
 EXIT_CODES = """\
-exit codes: 0 the simulation has ended; 1 another error; 2 the key, version or code is not that of the
-simulation; 3 the broker or the simulation was lost; 130 interrupted by Ctrl-C; 143 stopped by SIGTERM"""
+exit codes: 0 the simulation has ended; 1 another error; 2 the key, version or code differs from the
+simulation's; 3 the broker or the simulation was lost; 130 interrupted by Ctrl-C; 143 stopped by SIGTERM"""
 
 
 def register(commands: Any) -> None:

@@ -115,7 +115,7 @@ def run_launches(
             cut_off = not processes.wait(until_done=exit_when_done)
             recording.finish()
         except Interruption:
-            report("stopping all actors; a second signal ends them at once")
+            report("stopping all actors; a second signal ends them immediately")
         except EndedTooEarlyError:
             report("stopping the other actors")
         finally:

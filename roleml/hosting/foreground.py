@@ -115,7 +115,7 @@ def run_gracefully(
         except Interruption as interruption:
             name = signal.Signals(interruption.signal_number).name
             if actor is None or actor.exit_code is None:  # otherwise, a role has ended its own actor
-                logger.info("%s: stopping; a second signal exits at once", name)
+                logger.info("%s: stopping; a second signal exits immediately", name)
         except BaseException as error:
             code = exit_code(error)
             raise

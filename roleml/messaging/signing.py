@@ -137,11 +137,13 @@ class Seals:
         window_s = TASK_WINDOW_S if task else WINDOW_S
         if not now_s - window_s <= signed_s <= now_s + SKEW_S:
             raise DecodeError(
-                f"a pickled object from {envelope.source[0]} was signed {now_s - signed_s:.0f} s ago by the "
-                f"clock of this machine; accepted are {window_s:.0f} s. Are the clocks of both right?"
+                f"a pickled object from {envelope.source[0]} was signed {now_s - signed_s:.0f} s ago by "
+                f"this machine's clock, but the limit is {window_s:.0f} s. Check both machines' clocks"
             )
         if not self._used[task].use(number, signed_s, now_s - window_s):
-            raise DecodeError(f"a pickled object from {envelope.source[0]} came before: this is a replay")
+            raise DecodeError(
+                f"a pickled object from {envelope.source[0]} was received before: this is a replay"
+            )
 
     def _sealed(self, envelope: Envelope, digest: bytes) -> Envelope:
         signed_ms, number = str(int(self._now() * 1000)), secrets.token_hex(16)

@@ -217,13 +217,16 @@ def _versions(api: ManagementAPI, vhost: str, survey: Survey) -> Iterator[Findin
     yield from version_skew({name: told for name, told in processes.items() if name not in known})
     told = [*processes.values(), *survey.reports.values()]
     if not told and (connected := connected_actors(api, vhost)):
-        text = f"those of {len(connected)} actors are unknown, as the broker does not list their connections"
+        text = (
+            f"the versions of {len(connected)} actors are unknown, as the broker does not list their "
+            "connections"
+        )
         yield Finding("ok", "versions", text)
     elif not any(map(has_other_version, told)):
         own = [report for report in survey.reports.values() if "implementation" not in report]
         reporting = {(report["host"], report["pid"]) for report in own}
         number = len(reporting or processes)
-        text = f"{number} processes are connected, all of RoleML {version_of()}"
+        text = f"{number} processes are connected, all running RoleML {version_of()}"
         if others := len(survey.reports) - len(own):
             text += f", besides {others} of other implementations"
         yield Finding("ok", "versions", text)

@@ -82,7 +82,7 @@ def problems(survey: Survey) -> Iterator[Finding]:
             yield Finding(
                 "warning",
                 "clock",
-                f"the clock of {actor} is {abs(ahead_s):.0f} s {side} the clock of this machine",
+                f"the clock of {actor} is {abs(ahead_s):.0f} s {side} this machine's clock",
                 "synchronise both machines with NTP, for example: timedatectl set-ntp true",
             )
     yield from version_skew(survey.reports)

@@ -39,7 +39,7 @@ def routing_findings(api: ManagementAPI, vhost: str, survey: Survey) -> Iterator
         for actor, queue in sorted(process_queues.items()):
             for lack in routes.missing_for(actor, queue):
                 first = queue.split(".")[1]
-                remedy = f"close the connection '{first} consume' in the management pages, to bind again"
+                remedy = f"close the connection '{first} consume' in the management UI, to bind again"
                 yield Finding("warning", "routing", f"{actor} lacks {lack}", remedy)
 
 

@@ -131,7 +131,7 @@ def test_status_and_prometheus_show_missed_and_waiting_events(actors):
     heading, row, *remarks = lines(survey)
     assert row[: heading.index("WAITING") + len("WAITING")].endswith(" 500")
     assert "! L/listener has missed 2 events of S/source.news" in remarks
-    assert any("500 events" in each and "management pages" in each for each in remarks)
+    assert any("500 events" in each and "management UI" in each for each in remarks)
     samples = [sample for family in families(survey) for sample in family.samples]
     values = {each.name: each.value for each in samples if each.labels.get("role") == "listener"}
     assert (values["roleml_events_waiting"], values["roleml_missed_events_total"]) == (500, 2)

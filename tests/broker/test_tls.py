@@ -260,7 +260,7 @@ def test_a_missing_certificate(secured: Secured) -> None:
 
 def test_a_certificate_of_another_authority(secured: Secured) -> None:
     said = refusal(secured.url(cert="foreign/app.alice"))
-    assert "does not know the authority that signed the URL's certfile" in said
+    assert "does not trust the CA that signed the URL's certfile" in said
 
 
 def test_a_certificate_of_an_unknown_user(secured: Secured) -> None:

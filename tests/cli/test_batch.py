@@ -257,7 +257,7 @@ def test_waiting_tasks_are_deleted_after_a_run_and_their_callers_get_an_error(
         program.line_with("roleml run: running tasks from an earlier run (")
         program.line_with("working for outside/x")
         program.interrupt()
-        program.line_with("a second signal exits at once")
+        program.line_with("a second signal exits immediately")
         program.interrupt()
         assert program.end() == 130, program.text
 

@@ -87,7 +87,7 @@ def test_a_shell_gets_only_the_export_of_a_running_broker(
     said, password = capsys.readouterr(), docker.broker.password()
     assert said.out == f"export ROLEML_BROKER='amqp://{ADMIN}:{password}@127.0.0.1:6000'\n"
     assert said.err.splitlines() == [
-        "RabbitMQ is running already, and ROLEML_BROKER says where",
+        "RabbitMQ is already running, and ROLEML_BROKER now holds its URL",
         f"management: http://127.0.0.1:16000, user {ADMIN}, password {password}",
         f"stop it:    roleml broker down --folder {docker.broker.folder}",
     ]

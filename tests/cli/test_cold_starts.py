@@ -64,7 +64,7 @@ WITH_A_HUB = {
     "submit at_sites.yaml --broker study/alice.invitation": "run 2",
     "watch 2 --broker study/alice.invitation": "accuracy",
     "fetch 2 --broker study/alice.invitation": "runs/",
-    "deliver 2 --broker study/alice.invitation": "model of run 2",
+    "deliver 2 --broker study/alice.invitation": "model from run 2",
     "submit at_sites.yaml --study 1 --set rounds=1000 --broker study/alice.invitation": "run 3",
     "stop 3 --broker study/alice.invitation": "run 3",
     "ui --port 0 --broker study/alice.invitation &": "http://",

@@ -121,7 +121,7 @@ def test_remarks_say_what_waits_for_an_absent_actor() -> None:
         "backlogs are not shown: no plugin",
         "! the broker is short of memory and disk: until it has more, no actor can send or reply",
         "! a went offline 9 s ago",
-        "! 2 tasks wait for a, which is offline",
+        "! 2 tasks are waiting for a, which is offline",
         "! tasks may wait for b, which is silent: the broker has not counted them; `roleml doctor` says why",
         "! 1 tasks of b were dead-lettered: each killed it three times",
         "! b is connected, but does not reply: is its process stopped, or out of memory?",

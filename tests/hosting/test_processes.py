@@ -128,7 +128,10 @@ def test_an_interruption_is_announced_and_is_no_failure_of_an_actor(
     system.events = [Interruption(signal.SIGINT)]
     batch()
     assert system.history[-1] == "stop ab at 1"
-    assert capsys.readouterr().err == "roleml batch: stopping all actors; a second signal ends them at once\n"
+    assert (
+        capsys.readouterr().err
+        == "roleml batch: stopping all actors; a second signal ends them immediately\n"
+    )
 
 
 def test_the_end_of_a_process_is_explained() -> None:

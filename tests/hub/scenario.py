@@ -61,11 +61,11 @@ def five_runs(world: World, line: Line, queues: Callable[[], list[str]]) -> Iter
     owners = {stopped: "alice", killed: "bob", cut: "alice", forgot: "bob"}
     number = {file: world.submit(file, user) for file, user in owners.items()}
     submitter = world.command("alice", "submit", queued.name, "--sign", "keys/alice.key", "--watch")
-    submitter.line_with("other runs come first")
+    submitter.line_with("waiting for earlier runs")
     number[queued], owners[queued] = 5, "alice"
     submitter.interrupt()
     assert submitter.end() == 130, submitter.text
-    assert "run 5 goes on; to stop it: roleml stop 5" in submitter.text
+    assert "run 5 continues; to stop it: roleml stop 5" in submitter.text
     for file in (stopped, killed, cut, forgot):
         world.seen(number[file], at_gate, owners[file])
     assert all(world.processes(name, 1) for name in ("hub", *DEVICES[:3]))  # later, these must be gone

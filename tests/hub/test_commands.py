@@ -158,7 +158,7 @@ def test_watch_prints_each_change_once_and_then_the_result(
         "finished  round 2/2  1 of 1 site  0:00",
     ]
     assert lines[-3].endswith(": accuracy 0.75")
-    assert lines[-2:] == ["  warning: late", "its results: roleml fetch 7"]
+    assert lines[-2:] == ["  warning: late", "to download the results: roleml fetch 7"]
 
 
 def test_watch_does_not_repeat_a_remark_in_each_round(
@@ -187,7 +187,7 @@ def test_an_interrupted_watch_says_that_the_run_goes_on(
 ) -> None:
     hub.states = [KeyboardInterrupt()]
     assert (main(["watch", "7"]), hub.orders) == (130, [])
-    assert capsys.readouterr().err.startswith("run 7 goes on; to stop it: roleml stop 7\n")
+    assert capsys.readouterr().err.startswith("run 7 continues; to stop it: roleml stop 7\n")
 
 
 def test_stop_waits_for_connected_devices_and_names_the_others(
@@ -199,7 +199,7 @@ def test_stop_waits_for_connected_devices_and_names_the_others(
     assert capsys.readouterr().out == "run 7 stopped by alice\nit ends on south when they are back\n"
     hub.is_online = False
     assert main(["stop", "7"]) == 0
-    told = "the hub is offline; the broker stores the order, and run 7 stops when it is back\n"
+    told = "the hub is offline; the broker stores the request, and run 7 stops when it is back\n"
     assert capsys.readouterr().out == told
 
 
@@ -269,7 +269,7 @@ def ask(site: HubPageServer, path: str, method: str = "GET") -> tuple[int, Any, 
         (RUNNING, "runs/7/stop", 200, "Stop run 7?", False),
         (QUEUED, "runs/7/", 200, "All runs", True),
         (FINISHED, "runs/7/", 200, "All runs", False),
-        (replace(FINISHED, waiting={"north": "stopping"}), "runs/7/now", 200, "not yet ended on", True),
+        (replace(FINISHED, waiting={"north": "stopping"}), "runs/7/now", 200, "still stopping on", True),
         (OFFLINE, "runs/7/", 200, "The hub is offline.", True),
         (OFFLINE, "runs/7/stop", 200, "The hub is offline.", False),
         (CommandError("no <run>"), "runs/7/", 404, "no &lt;run&gt;", False),
@@ -343,7 +343,7 @@ def test_submit_first_studies_the_devices_within_their_rules(
         ({"target": None}, "finished", "busy", ""),
         ({}, "refused", "free", "the study has not finished"),
         ({}, "finished", "offline", "too few sites are online"),
-        ({"epsilon": 2}, "finished", "free", "a study has no noise"),
+        ({"epsilon": 2}, "finished", "free", "a study is not covered by DP"),
     ],
 )
 def test_the_categories_of_the_submitter_count_only_if_no_study_is_possible(
@@ -398,7 +398,7 @@ def test_watch_prints_each_warning_once(hub: Scripted, capsys: pytest.CaptureFix
     ]
     assert main(["watch", "7"]) == 1
     lines = [each for each in capsys.readouterr().err.splitlines() if "warning" in each]
-    assert lines == ["warning of server: too few rows", "warning: other data"]
+    assert lines == ["warning from server: too few rows", "warning: other data"]
 
 
 def test_a_failed_site_is_named_in_the_summary_and_not_in_each_round(
@@ -422,14 +422,14 @@ def test_a_failed_site_is_named_in_the_summary_and_not_in_each_round(
     assert main(["watch", "7"]) == 0
     printed = " ".join(capsys.readouterr().err.split())
     for text in (
-        "the sites are being asked",
+        "waiting for the sites to accept it",
         "continues without west",
         "north used 'scans' south used 'scans', but left the run: its owner said so",
         f"west used 'scans', but failed in every round: {cause}",
         "round 2 is slow (also in later rounds)",
     ):
         assert printed.count(text) == 1, text
-    assert "not yet ended" not in printed
+    assert "still stopping" not in printed
 
 
 def test_fetch_marks_the_best_model_of_a_stopped_run(

@@ -64,7 +64,7 @@ def test_a_bad_model_never_goes_live_and_a_run_without_sites_or_hub_gives_up(wor
     world.until(lambda: "stored on 2 of 2" in world.client().view(1).delivery)
     assert [run_in_use(world, name) for name in NAMES] == [1, 1]
     assert submit(world, {}, "--watch", at_least=3, start_within_s=1) == 1
-    assert "it has not started within 1 s" in " ".join(capsys.readouterr().err.split())
+    assert "it did not start within 1 s" in " ".join(capsys.readouterr().err.split())
 
     def end_hub(_notes, client, _number):
         world.end("hub")

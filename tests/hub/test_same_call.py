@@ -259,7 +259,7 @@ def test_a_model_is_trained_continued_and_tested_without_any_sample(
     real = federated.train(model, "scans", workers=2, alpha=0.1, **options, **at_hub(world))
     printed = capsys.readouterr().out
     assert "asks the sites for the shape" in printed
-    assert "only a simulation uses 'workers', 'alpha'" in " ".join(printed.split())
+    assert "so this run ignores 'workers', 'alpha'" in " ".join(printed.split())
     assert "north used 'scans'" in str(real)
     assert ".count" not in str(real)
     assert not any(b"amqp" in file.read_bytes() for file in real.folder.glob("*.*") if file.suffix != ".html")
@@ -304,7 +304,7 @@ def test_own_loops_and_compressed_updates_work_on_sites(world: World, mine: Any)
 def test_statistics_come_from_the_sites(world: World, mine: Any, capsys: pytest.CaptureFixture[str]) -> None:
     statistics = federated.statistics("patients", hub=world.urls["alice"], fleet={"at_least": 3})
     assert statistics.study["columns"]["age"]["all"]["count"] == 60
-    assert "north used its default data set as 'patients'" in capsys.readouterr().out
+    assert "north used its default data set when asked for 'patients'" in capsys.readouterr().out
 
 
 @pytest.mark.long

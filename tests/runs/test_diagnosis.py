@@ -129,7 +129,7 @@ def test_the_versions_of_connected_processes_are_compared() -> None:
     ours = [{"name": name, "client_properties": OURS} for name in "ab"]
     old = {"name": "c", "client_properties": OURS | {"version": "0.3"}}
     (same,) = found("versions, version skew", vhosts=ours, bindings=CONNECTED)
-    assert same.startswith(f"ok: 2 processes are connected, all of RoleML {roleml.__version__}")
+    assert same.startswith(f"ok: 2 processes are connected, all running RoleML {roleml.__version__}")
     (skew,) = found("versions, version skew", vhosts=[*ours, old])
     assert skew.startswith("error: actors run different versions of RoleML (0.3: c;")
     survey = Survey({"c": Sight("c", "connected", unreadable="too old")}, None, 0.0)

@@ -166,7 +166,7 @@ def test_another_clock_is_a_problem(device: Device, strict: Strict, ahead_s: flo
     survey = device.survey()
     code, (warning,) = strict(survey)
     assert (code, codes(survey)) == (1, ["RML-B018"])
-    assert f"s {side} the clock of this machine" in warning
+    assert f"s {side} this machine's clock" in warning
     offset_s = value(exposed(survey), "roleml_clock_offset_seconds", actor="device")
     assert offset_s == pytest.approx(ahead_s, abs=DEADLINE_S)
 

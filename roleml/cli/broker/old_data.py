@@ -27,8 +27,8 @@ Or begin with empty data. Stop the hub, and then:
   roleml hub STUDY/hub.yaml
 
 'hub init' restores the logins, so the invitations stay valid. The hub's folder keeps its queue and results.
-You lose the messages that the broker stores, so open runs repeat their current round, and users must submit
-again what the hub has not received. You also lose the users and policies that you have added by hand.
+You lose the messages that the broker stores, so unfinished runs repeat their current round, and users must
+resubmit what the hub has not received. You also lose the users and policies that you have added by hand.
 Do not use 'roleml broker down --delete': it deletes the certificate authority, which all invitations need."""
 _PRIVATE = """\
 Or delete the data, and repeat this command:

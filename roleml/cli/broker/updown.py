@@ -45,14 +45,14 @@ UP = f"""\
 Start a private RabbitMQ that only this machine can reach, and print its URL. It continues to run after this
 command. It uses an installed rabbitmq-server, under your user and separate from the system's service, or else
 a container of {IMAGE}. Data, log and password are in a folder that only you can read, and are used again at
-the next start. If the broker runs already, nothing changes. If it has crashed, it starts again.
+the next start. If the broker is already running, nothing changes. If it has crashed, it starts again.
 
 With --host, start a separate broker for a hub and its sites, which `roleml hub init` then uses. Other
 machines can reach only its port for AMQP over TLS, and its administrator can log in only from this machine.
 Repeat the command to renew the certificate: the broker keeps running, and the invitations stay valid."""
 
 DOWN = """\
-Stop the RabbitMQ that `roleml broker up` has started. Its data is kept for the next start, unless you add
+Stop the RabbitMQ that `roleml broker up` started. Its data is kept for the next start, unless you add
 --delete."""
 
 
@@ -131,7 +131,7 @@ def up(arguments: argparse.Namespace) -> int:
     if arguments.systemd:
         return _print_unit(arguments, broker.folder)
     valid_until = endpoint and renew_certificate(broker, endpoint)
-    how = "is up" if running is None else "is running already"
+    how = "is up" if running is None else "is already running"
     try:
         if silent := broker.silent_ports():
             raise BrokerNotUpError(
@@ -279,7 +279,7 @@ def down(arguments: argparse.Namespace) -> int:
     broker = PrivateBroker(folder_of(arguments))
     endpoint = Endpoint.read(broker.folder) if isinstance(arguments.host, str) else None
     if endpoint and arguments.host not in endpoint.hosts:
-        raise CommandError(f"the broker in {broker.folder} is that of {endpoint.host}, not {arguments.host}")
+        raise CommandError(f"the broker in {broker.folder} is for {endpoint.host}, not {arguments.host}")
     container = ContainerBroker(broker)
     stopped = broker.stop() or container.stop()
     if arguments.delete:
@@ -306,7 +306,7 @@ def show(arguments: argparse.Namespace, running: Running, how: str) -> None:
     export = f"export ROLEML_BROKER='{running.url}'"
     if arguments.shell:
         print(export)
-        lines = [f"RabbitMQ {how}, and ROLEML_BROKER says where"]
+        lines = [f"RabbitMQ {how}, and ROLEML_BROKER now holds its URL"]
     else:
         lines = [f"RabbitMQ {how}, for programs on this machine:\n\n  {export}\n"]
     if running.management is not None:

@@ -32,7 +32,7 @@ def examine_invitation(file: Path) -> Iterator[Finding]:
     settings = require_supported(_read_settings(file))
     name, url = machine_login(settings, None, settings.name if isinstance(settings, DeviceSettings) else HUB)
     broker = BrokerURL.parse(url, name)
-    yield Finding("ok", "file", f"{file} is valid, and has the login of {name}")
+    yield Finding("ok", "file", f"{file} is valid and contains the login for {name}")
     if settings.sandbox is not None:
         yield _start_sandbox(settings, file)
     warning, _, remedy = key_usage_warning(broker).partition("; ")
@@ -62,7 +62,9 @@ def _start_sandbox(settings: DeviceSettings | HubSettings, file: Path) -> Findin
         settings = settings.of_own_machine()
     obstacle = sandbox_obstacle(settings, settings.own_folder, [str(file)])
     if obstacle:
-        return Finding("error", "sandbox", "the sandbox cannot start, so this machine takes no run", obstacle)
+        return Finding(
+            "error", "sandbox", "the sandbox cannot start, so this machine accepts no runs", obstacle
+        )
     return Finding("ok", "sandbox", "bubblewrap starts a sandbox")
 
 
@@ -92,4 +94,4 @@ def _ask_hub(url: str, name: str) -> Finding:
     if not answer["is_admitted"]:
         remedy = "ask its operator to add that name to 'devices' or 'users'"
         return Finding("error", "hub", f"the hub does not admit {name}", remedy)
-    return Finding("ok", "hub", f"the hub has RoleML {answer['version']}, and admits {name}")
+    return Finding("ok", "hub", f"the hub runs RoleML {answer['version']} and admits {name}")

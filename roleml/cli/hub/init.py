@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 
 
 DESCRIPTION = f"""\
-Prepare a hub: create a broker user for the hub and for each name, and write the hub's file and an invitation
-for each name into FOLDER. An invitation has the broker's address, a password, the certificate authority, and
-for a site safe rules. Repeat the command to add or remove names; the others keep their passwords. After a
-move of the broker, repeat it without names, which updates all invitations. NAMES are separated by commas,
-or are @FILE for a file with a name in each line.
+Prepare a hub: create a broker user for the hub and for each name, and write the hub's configuration and an
+invitation for each name into FOLDER. An invitation contains the broker's address and CA certificate, a
+password, and safe default rules for a site. Repeat the command to add or remove names; the others keep their
+passwords. After moving the broker, repeat it without names to update all invitations. NAMES are separated by
+commas, or are @FILE for a file with one name per line.
 
-By default, the broker is that of ROLEML_BROKER, or else that of 'roleml broker up --host'. With a URL, the
-password of the administrator comes from the URL, from {ADMIN_PASSWORD}, or from the terminal."""
+By default, the command uses ROLEML_BROKER, or the broker from 'roleml broker up --host'. With a URL, the
+administrator's password comes from the URL, from {ADMIN_PASSWORD}, or from the terminal."""
 
 EPILOG = """\
 examples:
@@ -37,9 +37,9 @@ exit codes: 0 success; 2 usage error; 3 the broker cannot be reached, or refuses
 
 _LISTS = {
     "users": "who may submit runs",
-    "admins": "users who see all runs, and may log in to the broker's management pages",
-    "remove": "sites or users who lose their login at once",
-    "rotate": "sites, users or 'hub' that get a new password; their connections end at once",
+    "admins": "users who see all runs, and may log in to the broker's management UI",
+    "remove": "sites or users who lose their login immediately",
+    "rotate": "sites, users or 'hub' that get a new password; their connections end immediately",
 }
 
 
@@ -60,7 +60,7 @@ def register(hub: Parser) -> None:
         "; or the --folder of 'roleml broker up --host'",
     )
     add("--sites", "--devices", dest="devices", metavar="NAMES", type=_split_names, action="extend",
-        default=[], help="the sites, which have the data")  # fmt: skip
+        default=[], help="the sites that hold the data")  # fmt: skip
     for name, meaning in _LISTS.items():
         add(f"--{name}", metavar="NAMES", type=_split_names, action="extend", default=[], help=meaning)
     add(
@@ -91,5 +91,5 @@ def _split_names(text: str) -> list[str]:
         except (OSError, ValueError) as error:
             raise argparse.ArgumentTypeError(f"cannot read the names in {file}: {describe(error)}") from error
         if not text.replace(",", " ").strip():
-            raise argparse.ArgumentTypeError(f"{file} has no names; write one in each line")
+            raise argparse.ArgumentTypeError(f"{file} has no names; write one per line")
     return text.replace(",", " ").split()

@@ -77,10 +77,10 @@ def only_record(folder: Path, *, of_hubs: bool = False) -> Path:
     """Return the one record file in or below a folder. Raises CommandError if there is none, or several."""
     found = records_in(folder, of_hubs=of_hubs)
     if not found:
-        raise CommandError(f"{folder} has no record of a site; name its folder, such as roleml-north")
+        raise CommandError(f"{folder} has no site's audit log; name its folder, such as roleml-north")
     if found[1:]:
         raise CommandError(
-            f"there are several records; name one of {', '.join(str(f.parent) for f in found)}"
+            f"there are several audit logs; name one of {', '.join(str(f.parent) for f in found)}"
         )
     return found[0]
 
@@ -92,7 +92,7 @@ def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
 
     names_hub = arguments.broker is not None or arguments.name is not None
     if arguments.device is not None and names_hub:
-        raise CommandError("--device works without the hub; remove it, or else --broker and --name")
+        raise CommandError("--device works without the hub; remove either --device, or --broker and --name")
     knows_hub = names_hub or os.environ.get("ROLEML_BROKER") or os.environ.get(INVITATION)
     if arguments.device is None and (knows_hub or not records_in(Path())):
         return None
@@ -114,7 +114,7 @@ def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) 
     runs = [run for run in runs if run.id not in earlier]
     print_listing(runs, site_table(record, runs, in_full=in_full), as_json=as_json)
     if earlier:
-        say(f"to see {counted(len(earlier), 'earlier run')} too, and all details, add --all")
+        say(f"add --all to see {counted(len(earlier), 'earlier run')} and all details")
     for run in runs:
         _print_next_steps(record, run)
     if trusts_hub(record.folder):
@@ -125,7 +125,8 @@ def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) 
     change = pending_key_change(record.folder)
     if change is not None:
         advice = (
-            f"keys wait for your consent ({change.summary}). If the other sites confirm this fingerprint:"
+            f"keys are waiting for your consent ({change.summary}). If the other sites confirm this "
+            "fingerprint:"
         )
         say(
             change.describe_removal() if change.only_removes else advice,
@@ -139,24 +140,25 @@ def _print_next_steps(record: SiteRecord, run: SiteRun) -> None:
     if run.state != "waiting":
         return
     folder = quote_path(record.folder)
-    decline = f"no:  roleml stop {run.number} --device {folder}"
+    decline = f"decline: roleml stop {run.number} --device {folder}"
     if run.use is not None and run.needs_trust:
         say(
-            f"run {run.id} waits for your trust. Its code would get {run.use.rights}, so read it",
-            f"yes: roleml runs {folder} --trust {run.use.code_digest}",
+            f"run {run.id} needs you to trust its code, which would get {run.use.rights}. Read the code "
+            "first",
+            f"trust:   roleml runs {folder} --trust {run.use.code_digest}",
             decline,
         )
     elif run.use is not None and run.use.only_delivers:
         say(
-            f"the model of run {run.id} waits for your decision",
-            f"yes: roleml runs {folder} --approve {run.id}",
+            f"the model of run {run.id} is waiting for your decision",
+            f"approve: roleml runs {folder} --approve {run.id}",
             decline,
         )
     else:
         say(
-            f"run {run.id} waits for your decision",
-            f"try: roleml runs {folder} --try {run.id}",
-            f"yes: roleml runs {folder} --approve {run.id}",
+            f"run {run.id} is waiting for your decision",
+            f"dry run: roleml runs {folder} --try {run.id}",
+            f"approve: roleml runs {folder} --approve {run.id}",
             decline,
         )
 
@@ -175,7 +177,7 @@ def print_lines(lines: Sequence[Line], faults: Sequence[str], *, as_json: bool) 
 
 def add_decisions(add: Callable[..., object]) -> None:
     """Add the flags in `DECISIONS`, with a parser's method `add_argument`."""
-    add("--approve", metavar="ID", help="as the owner of a site, let a waiting run begin")
+    add("--approve", metavar="ID", help="as the owner of a site, approve a waiting run")
     add(
         "--try",
         metavar="ID",
@@ -185,7 +187,7 @@ def add_decisions(add: Callable[..., object]) -> None:
     add(
         "--trust",
         metavar="DIGEST",
-        help="as the owner, give the code of one waiting run all rights, or those of the sandbox",
+        help="as the owner, let one waiting run's code run with the site's permissions, or in its sandbox",
     )
     add("--accept-keys", metavar="FINGERPRINT", help="as the owner, confirm the keys, or accept new ones")
 
@@ -232,9 +234,9 @@ def _print_trial(record: SiteRecord, id: str, *, as_json: bool) -> int:
     else:
         print(printable(output, indent=""), flush=True)
     if not has_worked:
-        say(f"the trial of run {id} has failed. RoleML has sent nothing; the output may quote your data")
+        say(f"the trial of run {id} failed. RoleML sent nothing; the output may quote your data")
         return 1
-    say(f"the trial of run {id} has worked. RoleML has sent nothing")
+    say(f"the trial of run {id} succeeded. RoleML sent nothing")
     return 0
 
 

@@ -18,25 +18,25 @@ from roleml.shared.posix import has_posix, require_posix
 from roleml.shared.usage import CommandError
 
 HUB = """\
-Keep the queue of submitted runs, give them sites, and run their servers. After a restart, all runs
+Queue submitted runs, assign sites to them, and run their servers. After a restart, all runs
 continue. The file lists the users and the sites; changes apply immediately.
 
 To begin, let 'roleml hub init' write that file and the invitations."""
 
 JOIN = """\
-Let this machine stand by for the runs of a hub. Its invitation, or another file, says what may leave
+Join a hub as a site, and wait for its runs. Its invitation, or another file, says what may leave
 the site, whom it works for, and which code may run; changes apply immediately. Without a file, it works for
 all users of the hub, but only with the classes of RoleML's library."""
 
 EXIT_CODES = (
-    "exit codes: 1 failure; 2 usage error; 3 no login at the broker; 77 login ended; 130, 143 stopped"
+    "exit codes: 1 failure; 2 usage error; 3 cannot log in to the broker; 77 login revoked; 130, 143 stopped"
 )
 
 
 def register(commands: Any) -> None:
     """Add `hub` and `join` to the command line."""
     hub = commands.add_parser(
-        "hub", help="queue runs, and give them to sites", description=HUB, epilog=EXIT_CODES
+        "hub", help="queue runs and assign them to sites", description=HUB, epilog=EXIT_CODES
     )
     join = commands.add_parser(
         "join", help="join a hub as a site, and wait for runs", description=JOIN, epilog=EXIT_CODES
@@ -59,7 +59,13 @@ def register(commands: Any) -> None:
     init.register(hub)
     add = join.add_argument
     add("--name", metavar="NAME", help="name of this site, or {host} (default: the user in the URL)")
-    add("--label", metavar="WORD", dest="labels", action="append", help="a word that runs can ask for")
+    add(
+        "--label",
+        metavar="WORD",
+        dest="labels",
+        action="append",
+        help="a label that runs can require, such as gpu",
+    )
     add("--script", metavar="FILE", help="train with this script, which uses federated.rounds()")
     add(
         "--accept-keys",
@@ -116,7 +122,8 @@ def _print_unit(command: str, options: dict[str, Any]) -> int:
     has_proxy_login = "@" in dict(parse_qsl(in_unit.query)).get("proxy", "")
     if in_unit.password or has_proxy_login or (in_environment and "password_file=" not in url):
         raise CommandError(
-            "everybody can read a unit, so it gets no password; write 'broker' and 'password' into FILE"
+            "a systemd unit is world-readable, so it gets no password; write 'broker' and 'password' into "
+            "FILE"
         )
     words = [command]
     if file:
@@ -134,8 +141,8 @@ def _print_unit(command: str, options: dict[str, Any]) -> int:
     withheld = withheld_variables()
     if withheld:
         print(
-            f"warning: everybody can read a unit, so it does not get {', '.join(withheld)}. If runs need "
-            f"such a variable, add it under 'environment' in {file or 'a file of settings'}",
+            f"warning: a systemd unit is world-readable, so it does not get {', '.join(withheld)}. If runs "
+            f"need such a variable, add it under 'environment' in {file or 'a settings file'}",
             file=sys.stderr,
         )
     return 0

@@ -176,7 +176,7 @@ def _key_rule_step(names: list[str], *, verifies_keys: bool) -> Step:
         return f"on {some_of(names)}", "set 'verify_keys' and 'sites' in your invitation as in the new one"
     return f"on {some_of(names)}", (
         "add 'verify_keys: false' to your invitation, and remove 'sites'.\n"
-        "Until all have done so, each run leaves out the smaller group"
+        "Until all have done so, each run excludes the smaller group"
     )
 
 
@@ -238,11 +238,14 @@ def _steps_about_users(folder: Path, before: HubSettings, members: Membership) -
         login = f"--broker {quote_path(folder / f'{user}{SUFFIX}')}"
         runs = open_runs_of(before, user)
         if runs is None:
-            text = f"the open runs of {user} go on, also those of a thief; to see them: roleml runs {login}"
+            text = (
+                f"{user}'s unfinished runs continue, including any that a thief submitted; to see them: "
+                f"roleml runs {login}"
+            )
             steps.append(("on this machine", text))
         elif runs:
             lines = [
-                f"the open runs of {user} go on. Stop any that {user} has not submitted:",
+                f"{user}'s unfinished runs continue. Stop any that {user} did not submit:",
                 *(f"roleml stop {run.number} {login}  # {printable(run.name)}, {run.state}" for run in runs),
             ]
             steps.append(("on this machine", "\n".join(lines)))
@@ -271,7 +274,7 @@ def _refuse_unintended_move(
             "this study does not use the broker of 'roleml broker up --host'; name its own with --broker"
         )
     elif authority and authority == default_authority():
-        problem = "ROLEML_BROKER names another broker than that of this study; unset it"
+        problem = "ROLEML_BROKER names a different broker from this study's; unset it"
     else:
         return
     raise CommandError(f"{problem}. To move the study, first run this command without any names")
@@ -365,12 +368,12 @@ def _print_summary(folder: Path, invited: list[str], members: Membership, steps:
     if members.removed:
         print(f"removed {some_of(members.removed)} from the hub and the broker")
     invitations = f" and {counted(len(invited), 'invitation')}" if invited else ""
-    print(f"wrote the hub's file{invitations} to {folder}{os.sep}")
+    print(f"wrote the hub's configuration{invitations} to {folder}{os.sep}")
     if not steps:
-        print("No other login has changed, so nobody needs a new invitation.", flush=True)
+        print("No other login changed, so nobody needs a new invitation.", flush=True)
         return
-    caution = "An invitation has a password, so send it in a safe way. " if invited else ""
-    print(f"{caution}The next steps:")
+    caution = "Each invitation contains a password, so send it securely. " if invited else ""
+    print(f"{caution}Next steps:")
     width = max(len(place) for place, _ in steps)
     for place, text in steps:
         print(f"  {place:{width}}  " + text.replace("\n", "\n" + " " * (width + 4)), flush=True)
@@ -381,9 +384,9 @@ def _warn_about_address(broker: StudyBroker) -> None:
     url = broker.public
     host = url.hosts[0][0]
     if host in ("localhost", "::1") or host.startswith("127."):
-        _warn(f"the invitations name {host}, so they only work on this machine")
+        _warn(f"the invitations point to {host}, so they only work on this machine")
     elif url.scheme != "amqps":
-        _warn("without TLS, others in the network can read passwords and messages; use amqps://")
+        _warn("without TLS, others on the network can read passwords and messages; use amqps://")
     elif "certfile" in url.options:
         _warn("the invitations have no client certificates; if the broker needs them, add 'certfile' to each")
 

@@ -38,7 +38,7 @@ def register(commands: Any) -> None:
         metavar="KEY",
         type=Path,
         default=os.environ.get("ROLEML_SIGN"),
-        help="send your modules too, signed with this file of `roleml key` (default: ROLEML_SIGN)",
+        help="send your modules too, signed with this key from `roleml key` (default: ROLEML_SIGN)",
     )
     add(
         "--purpose",
@@ -63,7 +63,7 @@ def register(commands: Any) -> None:
     add(
         "--test-only",
         action="store_true",
-        help="test the model of the option 'start_from' on all rows of each site, without training it",
+        help="evaluate the 'start_from' model on all of each site's rows, without training it",
     )
     add("--watch", action="store_true", help="show the progress until the run ends")
     add_command(commands, "watch", "follow a submitted run", run_watch, of_run=True)
@@ -74,8 +74,8 @@ def register(commands: Any) -> None:
 
 
 def run_submit(arguments: argparse.Namespace) -> int:
-    """Queue a run at the hub, print its id and the refusals of sites, and return. The run needs nothing
-    more from this machine. The options for sites replace the keys of the file's section 'fleet'.
+    """Queue a run at the hub, print its id and any refusals from sites, and return. The run needs nothing
+    more from this machine. Options that select sites override the file's 'fleet' section.
     If a study of the sites has to find the columns first, the command waits for that study.
     """
     from roleml.hub.at_user.own_transfers import showing_upload
@@ -141,15 +141,15 @@ def run_watch(arguments: argparse.Namespace) -> int:
 
 @telling("roleml key")
 def run_key(arguments: argparse.Namespace) -> int:
-    """Make a private key for `roleml submit --sign`, unless it exists. Print the line with which a site
-    or the hub trusts it, and then runs any code of yours.
+    """Create a private key for `roleml submit --sign`, unless it exists, and print a line of configuration.
+    A site or hub with that line runs any code that you sign.
     """
     from roleml.hub.common.signatures import public_key
 
     print(f"trusts: {{{arguments.user}: '{public_key(arguments.folder, arguments.user)}'}}")
     say(
         f"the private key is {arguments.folder / arguments.user}.key; give only the line above to others",
-        "it belongs into hub.yaml, and into the invitation of each site that trusts all your code",
+        "add that line to hub.yaml, and to the invitation of each site that trusts all your code",
     )
     return 0
 
@@ -182,7 +182,7 @@ def _watch_until_result(client: HubClient, number: int) -> int:
             break
         view = watch(client, number, say)  # it returns when the hub is back
     if view.hosts:
-        say(f"its results: roleml fetch {number}")
+        say(f"to download the results: roleml fetch {number}")
     if view.held_back:
         return HELD_BACK
     return int(view.state != "finished")
@@ -195,7 +195,7 @@ def _advice_on_interruption(number: int) -> Iterator[None]:
         yield
     except KeyboardInterrupt:
         say(
-            f"run {number} goes on; to stop it: roleml stop {number}",
+            f"run {number} continues; to stop it: roleml stop {number}",
             f"to watch it again: roleml watch {number}",
         )
         raise

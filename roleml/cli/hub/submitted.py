@@ -24,10 +24,10 @@ def register(commands: Any) -> None:
     """Add the commands to the command line."""
     stop = add_command(commands, "stop", "stop a submitted run", run_stop, of_run=True)
     add_device(stop)
-    stop.add_argument("--reason", metavar="TEXT", help="with --device: a text for the submitter")
+    stop.add_argument("--reason", metavar="TEXT", help="with --device: a message for the submitter")
     add = add_command(commands, "fetch", "download a submitted run", run_fetch, of_run=True).add_argument
     add("-o", "--output", metavar="FOLDER", type=Path, help="default: runs/hub-ID-NAME")
-    add_command(commands, "deliver", "put the model of a finished run into use", run_deliver, of_run=True)
+    add_command(commands, "deliver", "make the sites use a finished run's model", run_deliver, of_run=True)
     add = add_command(commands, "devices", "list the sites of a hub", run_devices).add_argument
     add("--attention", action="store_true", help="list only the sites with a problem, such as an old model")
     add("--json", action="store_true", help="print all data as JSON")
@@ -54,7 +54,9 @@ def run_stop(arguments: argparse.Namespace) -> int:
         raise CommandError("--reason is for the owner of a site; add --device, or remove it")
     with connected(arguments) as client:
         if not client.stop_run(number):
-            print(f"the hub is offline; the broker stores the order, and run {number} stops when it is back")
+            print(
+                f"the hub is offline; the broker stores the request, and run {number} stops when it is back"
+            )
             return 0
         view = client.wait(number, lambda view: "stopping" not in view.waiting.values(), CONFIRM_S)
     print(printable(f"run {number} {state_and_refusals(view)[0]}"))
@@ -64,9 +66,7 @@ def run_stop(arguments: argparse.Namespace) -> int:
 
 
 def run_fetch(arguments: argparse.Namespace) -> int:
-    """Download the settings, metrics, logs and model of a run, write its report, and print its result and its
-    folder.
-    """
+    """Download a run's settings, metrics, logs and model, write its report, and print the result."""
     from roleml.hub.at_user.downloads import fetch
     from roleml.runs.run import BEST_SO_FAR, Run
 
@@ -88,19 +88,19 @@ def run_fetch(arguments: argparse.Namespace) -> int:
 
 
 def run_deliver(arguments: argparse.Namespace) -> int:
-    """Put the model of a finished run with deliver_as into use on its sites. That releases a model that was
-    held back, or rolls back to an earlier one. The run's submitter and the hub's admins may do that.
-    Each site judges the model again, and sites that are offline follow when they return.
+    """Make the sites use the model from a finished run with deliver_as. This releases a model that was held
+    back, or rolls back to an earlier one. Only the run's submitter and the hub's admins may do so.
+    Each site checks the model against its rules again. Offline sites switch when they return.
     """
     with connected(arguments) as client:
         client.deliver_run(arguments.number)
-    print(f"the sites now switch to the model of run {arguments.number}")
-    say("'roleml devices --attention' lists those that have yet to follow")
+    print(f"the sites are switching to the model from run {arguments.number}")
+    say("'roleml devices --attention' lists the sites that have not switched yet")
     return 0
 
 
 def run_devices(arguments: argparse.Namespace) -> int:
-    """List the sites of a hub, with their labels, their versions, and what they do. Those that work for
+    """List the sites of a hub, with their labels, versions and current activity. Those that work for
     you also show their data sets, their rules and their remaining privacy budget. For your own runs, or
     for all if you are an admin, each site shows its models, when it last trained, and its last failure.
     """
@@ -141,7 +141,7 @@ def list_runs(arguments: argparse.Namespace) -> int:
 
 def run_ui(arguments: argparse.Namespace) -> int:
     """Serve the sites of a hub and your runs to a browser, until Ctrl-C. The pages need no internet.
-    Everybody who has the printed address can see and stop the same runs as you. With --device, serve the
+    Anyone who has the printed address can see and stop the same runs as you. With --device, serve the
     audit log of a site, where its owner approves and stops runs.
     """
     from roleml.hub.ui.servers import HubPageServer, OwnerPageServer
@@ -159,6 +159,6 @@ def run_ui(arguments: argparse.Namespace) -> int:
             print(site.url, flush=True)
             site.serve_forever()
         except KeyboardInterrupt:
-            print("the runs go on; to stop one: roleml stop ID", file=sys.stderr)
+            print("the runs continue; to stop one: roleml stop ID", file=sys.stderr)
             raise
     return 0

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 DESCRIPTION = """\
 Show the logs of running actors until Ctrl-C. The logs come through the broker, so this works without access
-to the actors' machines. Each actor sends at most 50 lines per second, and reports how many it left out. The
+to the actors' machines. Each actor sends at most 50 lines per second, and reports how many it dropped. The
 actors are found through the broker's management plugin, or a configuration. With a recorded run, show its
 saved log instead."""
 
@@ -139,7 +139,7 @@ def _follow(
         else:
             shown = _show(lines.records, arguments, left)
             if lines.dropped:
-                print(f"{lines.actor} left out {lines.dropped} lines", file=sys.stderr, flush=True)
+                print(f"{lines.actor} dropped {lines.dropped} lines", file=sys.stderr, flush=True)
             left = None if left is None else left - shown
         now = time.monotonic()
 

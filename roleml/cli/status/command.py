@@ -35,7 +35,7 @@ rest. With a configuration, the command works without the plugin."""
 
 STATUS = f"""\
 Show the actors of an application: who is online, the status and backlog of each role, and the last errors.
-With a hub, also show its sites, and your runs with the sites that they wait for. An invitation, in
+With a hub, also show its sites, your runs, and the sites that they are waiting for. An invitation, in
 place of CONFIG or URL, shows the part of the hub that its holder may see.
 {SOURCES}"""
 

@@ -55,7 +55,7 @@ def overview_for(invitation: str, name: str | None) -> Overview:
         site = owner_of(client.profile.name)
     say(f"a site sees only itself; for its runs and approvals: roleml runs {quote_path(invitation)}")
     if "devices" not in admission:
-        view = DeviceView(site, "admitted", "the hub needs RoleML 1.0.0 to tell more")
+        view = DeviceView(site, "admitted", "the hub needs RoleML 1.0.0 to show more")
         return Overview(site, devices=[view])
     devices = [from_mapping(DeviceView, view) for view in admission["devices"]]
     return Overview(site, devices=devices, invited=[] if devices else [site])

@@ -127,7 +127,7 @@ def _troubles(sight: Sight, survey: Survey) -> Iterator[str]:
     if sight.presence == "offline" and sight.gone_s is not None:
         yield f"{sight.name} went offline {ago(sight.gone_s)} ago"
     if sight.presence in ("offline", "silent") and sight.tasks_waiting:
-        yield f"{sight.tasks_waiting} tasks wait for {sight.name}, which is {sight.presence}"
+        yield f"{sight.tasks_waiting} tasks are waiting for {sight.name}, which is {sight.presence}"
     if sight.presence in ("offline", "silent") and sight.is_uncounted:
         yield (
             f"tasks may wait for {sight.name}, which is {sight.presence}: the broker has not counted them; "
@@ -149,13 +149,13 @@ def _troubles(sight: Sight, survey: Survey) -> Iterator[str]:
     if len(stuck) > MOST_CALLS:
         yield f"{sight.name} waits for {len(stuck) - MOST_CALLS} more"
     if missing := report.get("missing_members"):
-        yield f"{sight.name} has not begun its work, and waits for {', '.join(missing)}"
+        yield f"{sight.name} has not started its work, and is waiting for {', '.join(missing)}"
     for each in report.get("missed_events", ()):
         missed = describe_missed(each["number"], is_exact=each["exact"])
         yield f"{sight.name}/{each['role']} {missed} of {each['source']}.{each['channel']}"
     for reason, number in report["rejected"].items():
         if reason == "refused_by_broker":
-            yield f"the broker refused {number} messages of the process of {sight.name}; its log says why"
+            yield f"the broker refused {number} messages from {sight.name}'s process; its log says why"
         else:
             yield f"{sight.name} rejected {number} messages: {reason}"
     failure = report["last_failure"]
@@ -179,8 +179,8 @@ def _delays(sight: Sight, survey: Survey) -> Iterator[str]:
         yield f"{sight.name} waits for {len(served) - MOST_CALLS} more that are running"
     for role, number in report.get("events_waiting", {}).items():
         yield (
-            f"{sight.name}/{role} has a backlog of {counted(number, 'event')} in its process, "
-            "which the broker's management pages cannot see"
+            f"{sight.name}/{role} has a backlog of {counted(number, 'event')} in its process, which the "
+            "broker's management UI cannot see"
         )
     for payload in transfers_in(report, "arriving"):
         yield f"{sight.name}: receiving from {payload.source.rstrip('/')}, {payload.describe()}"

@@ -35,7 +35,7 @@ OF_SIGNING_KEYS = ("sites", "accept_keys")
 #: libyaml writes a long list of names faster.
 _DUMPER = yaml.CSafeDumper if yaml.__with_libyaml__ else yaml.SafeDumper
 
-_SECRET = "It has a password: send it in a safe way, and let nobody else read it."
+_SECRET = "It contains a password: send it securely, and let nobody else read it."
 _OF_DEVICE = f"""\
 # The invitation of the site {{name}}. {_SECRET}
 #
@@ -44,7 +44,7 @@ _OF_DEVICE = f"""\
 # This file has the rules of your site. You may change them at any time, without a restart.
 # To run the code of users, add the line that their 'roleml key' prints, or 'ask_to_trust: true'.
 # 'sandbox: true' hides your other files and your network from that code. The code can still read and send
-# the run's data, skip noise and charges, and pose as your site.
+# the run's data, bypass DP noise and the privacy budget, and impersonate your site.
 # {IDENTIFIERS} withholds columns such as patient_id. To allow one, add 'allow_identifiers: [NAME]'.
 # Behind an HTTP proxy, add 'proxy: http://HOST:PORT', and restart.
 """

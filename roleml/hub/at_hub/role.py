@@ -478,7 +478,7 @@ class Hub(Role, Runnable):
             if is_new:
                 self.require(
                     sum(each.state in OPEN for each in own) < MOST_OPEN,
-                    f"you have {MOST_OPEN} open runs already",
+                    f"you have {MOST_OPEN} unfinished runs already",
                 )
                 self._require_model_in_use(caller.actor_name, study)
                 number = max([self._last_deleted, *tickets, *folders]) + 1

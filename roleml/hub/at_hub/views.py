@@ -99,7 +99,7 @@ def _describe_delivery(ticket: Ticket) -> str:
     if ticket.state != "finished" or not name:
         return ""
     if ticket.held_back:
-        advice = f"'roleml deliver {ticket.number}' puts it into use"
+        advice = f"to deliver it anyway, run 'roleml deliver {ticket.number}'"
         return f"the model {name} is held back: {ticket.held_back}; {advice}"
     return ticket.delivery or f"the model {name} is being sent to the sites"
 

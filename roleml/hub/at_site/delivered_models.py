@@ -69,7 +69,7 @@ def check_offer(offer: Offer) -> None:
     if not (re.fullmatch("[0-9a-f]{32}", offer.digest) and MODEL_FOLDER.fullmatch(offer.key)):
         raise ValueError("the run's number or digest is malformed")
     if not any(offer.files.keys() == {SUBMISSION, PREDICTOR, weights} for weights in WEIGHT_FILES):
-        raise ValueError("the offer has other files than those of a model")
+        raise ValueError("the offer contains files that are not part of a model")
 
 
 class DeliveredModels:

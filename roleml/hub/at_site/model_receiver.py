@@ -198,7 +198,7 @@ class ModelReceiver:
         description = json.loads(self._models.draft_of(incoming.offer, PREDICTOR).read_bytes())
         submitted = {**(study.predictor or {}), "short_form": study.short}
         if not (isinstance(description, dict) and names_same_code(description, submitted)):
-            raise ValueError(f"{PREDICTOR} describes another model than that of the run")
+            raise ValueError(f"{PREDICTOR} describes a different model from the run's")
         is_trusted = self._record.trusts_code(incoming.run, incoming.submission, incoming.judged)
         is_calibrated = self._models.draft_of(incoming.offer, CALIBRATION).exists()
         if value_at(description, "schema", "reconstructs") and not is_calibrated:

@@ -81,7 +81,7 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
     """
     run = record.find(id)
     if run.state != "waiting":
-        raise CommandError(f"run {id} does not wait for an approval; its state is: {run.state}")
+        raise CommandError(f"run {id} is not waiting for approval; its state is: {run.state}")
     record.require_trust(run)
     device_folder = record.folder.absolute()
     stored = device_folder / WAITING / run.digest
@@ -93,8 +93,8 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
         settings = replace(settings, sandbox=read_sandbox_rule(Path(job.settings_file)))
     if run.is_sandboxed and settings.sandbox is None:
         raise CommandError(
-            f"run {id} was meant for a sandbox, but the site's file has lost that rule. Write it again, or "
-            "let the site connect to its hub, so that it asks you anew"
+            f"run {id} was meant for a sandbox, but the site's file has lost that rule. Restore the rule, "
+            "or let the site connect to its hub so that it asks you again"
         )
     obstacle = sandbox_obstacle(settings, device_folder, job.login_files)
     if obstacle:
@@ -161,6 +161,6 @@ def _run_to_end(words: list[str], **options: Any) -> tuple[bool, str]:
             **options,
         )
     except subprocess.TimeoutExpired:
-        return False, f"the trial has not ended within {TIMEOUT_S / 60:g} minutes"
+        return False, f"the trial did not end within {TIMEOUT_S / 60:g} minutes"
     output = process.stdout.decode(errors="replace").replace(os.linesep, "\n").rstrip()
-    return process.returncode == 0, output or f"its process has ended with the code {process.returncode}"
+    return process.returncode == 0, output or f"its process exited with code {process.returncode}"

@@ -79,18 +79,18 @@ def _try_role(role: Any) -> str:
         return f"would add the labels [{', '.join(labels)}] to a sum, and send {json.dumps(told)}"
     if isinstance(role, ScriptTrainer):
         with closing(role.model()) as script:
-            return f"has made one pass of the script's loop{_format_metrics(script.train(None))}"
+            return f"made one pass of the script's loop{_format_metrics(script.train(None))}"
     data = role.dataset()
     if isinstance(data, ClientTable):
         data.columns("all")
-        return f"has read the columns {', '.join(data.describe()['kinds'])}"
+        return f"read the columns {', '.join(data.describe()['kinds'])}"
     if not _has_element(role, "model"):
         raise CommandError(f"the role {role.name!r} has no element 'model' that could take a batch")
     if not isinstance(data, Mapping | tuple):  # these are one batch already
         data = FirstBatch(data)
     if isinstance(role, ModelTester):
-        return f"has tested one batch{_format_metrics(role.model().test(data))}"
-    return f"has trained on one batch{_format_metrics(role.model().train(data))}"
+        return f"evaluated one batch{_format_metrics(role.model().test(data))}"
+    return f"trained on one batch{_format_metrics(role.model().train(data))}"
 
 
 def _format_metrics(metrics: Mapping[str, Any]) -> str:

@@ -285,7 +285,7 @@ def _translate_hub_errors() -> Iterator[None]:
     except HandlerError as error:
         if error.remote_type not in _OF_ABSENCE:
             raise
-        raise MsgConnectionError("the hub is offline; it is started with: roleml hub") from error
+        raise MsgConnectionError("the hub is offline; its operator can start it with: roleml hub") from error
 
 
 @contextmanager

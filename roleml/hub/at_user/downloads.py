@@ -33,7 +33,7 @@ _STATES: dict[str, State] = {"stopped": "interrupted", "failed": "failed"}
 REPORTED = (".json", ".jsonl", ".yaml")
 #: the different warnings in the logs that `RunWarnings` returns
 _MOST_LOGGED = 20
-_MORE = "further warnings are only in the run's log: roleml fetch, and then roleml logs"
+_MORE = "further warnings are only in the run's log: use 'roleml fetch', then 'roleml logs'"
 
 
 class RunCopy:
@@ -155,7 +155,7 @@ def without_round(warning: str) -> str:
 def _format_warning(line: LogLine) -> str:
     """Return the first line of a logged warning, after the name of its actor."""
     first, _, _ = plain_error(line.text).partition("\n")  # a traceback may follow
-    return f"warning of {line.actor}: {first}"
+    return f"warning from {line.actor}: {first}"
 
 
 def fetch(

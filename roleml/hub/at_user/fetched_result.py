@@ -69,13 +69,14 @@ def data_set_lines(sites: Iterable[Site]) -> Iterator[Line]:
         asked = repr(site.asked_for)
         if site.data_sets is not None:
             names = [
-                f"its default data set as {asked}" if name == ANY else repr(name) for name in site.data_sets
+                f"its default data set when asked for {asked}" if name == ANY else repr(name)
+                for name in site.data_sets
             ]
             text = f"used {' and '.join(names) or 'none of its data sets'}"
         elif site.failure:
             text = f"was asked for {asked}"
         else:
-            text = f"was asked for {asked}, and has not said what it used"
+            text = f"was asked for {asked}, but did not report what it used"
         if site.checksum:
             text += f" (checksum {site.checksum})"
         if site.failure:
@@ -85,10 +86,11 @@ def data_set_lines(sites: Iterable[Site]) -> Iterator[Line]:
 
 
 def _describe_data_sets(sites_by_name: Mapping[str, int]) -> str:
-    """Say how many sites of an open run have read the data set of each name."""
+    """Name the data sets that the sites of an open run read. A restart of the hub can lose some reports."""
     texts = []
     for name, count in sorted(sites_by_name.items(), key=lambda item: -item[1]):
-        texts.append(f"{counted(count, 'site')} used {'the default data set' if name == ANY else repr(name)}")
+        sites = "the sites" if len(sites_by_name) == 1 else f"at least {counted(count, 'site')}"
+        texts.append(f"{sites} used {'their default data set' if name == ANY else repr(name)}")
     return some_of(texts)
 
 

@@ -293,7 +293,9 @@ def _refuse(objection: str) -> None:
 def _check_simulation_settings(experiment: Experiment, noted: Mapping[str, Any]) -> None:
     """Refuse the virtual clock, and warn of other settings for simulations, except the `noted` options."""
     if experiment.clock != "real":
-        raise CommandError("a submitted run has real sites, and so real time; remove 'clock: virtual'")
+        raise CommandError(
+            "a submitted run uses real sites, so it runs in real time; remove 'clock: virtual'"
+        )
     if experiment.start_within_s is not None:
         raise CommandError("only simulated actors start at random times; remove 'start_within_s'")
     if experiment.track and "track" not in noted:

@@ -121,7 +121,7 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
     """
     options = without_empty(options)
     for omitted in describe_omitted_sites(study):
-        notes.say(f"warning: the study leaves out {omitted}; a site that lacks a usable input cannot train")
+        notes.say(f"warning: the study ignores {omitted}; a site that lacks a usable input cannot train")
     described = study["columns"] | study.get("unmeasured", {})
     columns = {key_of(name): {**column, "name": name} for name, column in described.items()}
     has_labels = options.get("target") is not False

@@ -129,7 +129,7 @@ def simulation_only_note(form: Record, options: Mapping[str, Any]) -> str:
     names = [repr(name) for name in without_empty(options) if not form.fields[name].option.on_sites]
     if not names:
         return ""
-    return f"each site is one client with all its data; only a simulation uses {', '.join(names)}"
+    return f"each site is one client with all its data, so this run ignores {', '.join(names)}"
 
 
 def with_placeholders(

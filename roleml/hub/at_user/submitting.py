@@ -100,7 +100,9 @@ class Preparation:
                 self._survey = survey_submission(draft)
             else:
                 folder = relative_path(simulation.folder)
-                self._say(f"note: the shape and the classes of the samples are those simulated in {folder}")
+                self._say(
+                    f"note: the shape and the classes of the samples come from the simulation in {folder}"
+                )
                 self._submission = replace(draft, sample=simulation.details[OPTIONS]["data"]).submission()
         if self._submission is None:
             if self._survey is None:
@@ -143,9 +145,13 @@ class Preparation:
         if model is not None:
             self._say(f"the run starts from the model {name} of run {model.offer.number}")
         elif self._draft.options.get("test_only"):
-            raise CommandError(f"there is nothing to test, since no model {name} is in use at these sites")
+            raise CommandError(
+                f"there is nothing to test, since no model named {name} is in use at these sites"
+            )
         else:
-            self._say(f"note: no model {name} is in use at these sites yet, so the run starts from scratch")
+            self._say(
+                f"note: no model named {name} is in use at these sites yet, so the run starts from scratch"
+            )
         self._draft = self._draft.with_options(start_from=model and str(model.write_into(folder)))
         self.check()
 
@@ -166,7 +172,10 @@ class Preparation:
         if start is None or start.offer.name != name:
             in_use = DeliveredModel.fetch(client, name, fleet)
         if in_use is None:
-            self._say(f"no model {name} is in use yet, so the new one is only compared with the baseline")
+            self._say(
+                f"no model named {name} is in use yet, so the new one is compared only with a trivial "
+                "baseline"
+            )
             return submission
         submission = with_comparison(submission, in_use, self._draft.key_file)
         compared = submission.study.in_use
@@ -256,7 +265,7 @@ class Preparation:
         schema = self._schema_from_sites(client, self._draft)
         if schema is None:
             self._say(
-                "the study has not finished, so nothing is trained; remove the cause, and submit again",
+                "the study did not finish, so nothing was trained; fix the cause and submit again",
                 f"to do without a study, {OWN_SCHEMA}",
             )
             return None
@@ -271,13 +280,13 @@ class Preparation:
         if not names:
             return
         effects = [
-            "it leaves out rare classes, and too small a part for validation or testing",
+            "it drops rare classes, and a validation or test set that is too small",
             "in tables and arrays, it replaces a flag, category or missing value that is rare at a site",
             "in a target of numbers or of several labels, it replaces a value that is rare at a site",
         ]
         if not draft.options.get("drop_last"):
             effects.append(
-                "it joins a small last batch to the one before; with drop_last=True, there is none"
+                "it merges a small last batch into the previous one; with drop_last=True, there is none"
             )
         self._say(
             f"note: the rule 'min_count' of {abbreviate_names(names)} can change a simulated result",
@@ -296,16 +305,16 @@ class Preparation:
         if refusal:
             if draft.key_file is None and "needs a later RoleML" not in refusal:
                 refusal += "; to sign it, add " + ("sign=KEY_FILE" if draft.from_python else "--sign KEY")
-            raise CommandError(f"the hub would refuse the training, so no site was asked: {refusal}")
+            raise CommandError(f"the hub would refuse the training run, so no site was asked: {refusal}")
         sites = _matching_sites(self.overview(client), draft)
         obstacles_by_site = expected_obstacles(draft, sites)
         obstacles = _obstacle_lines(obstacles_by_site, are_counted=draft.fleet.open)
         needed = max(draft.fleet.at_least or 1, secure_sum_threshold(draft.options))
         if obstacles and len(sites) - len(obstacles_by_site) < min(needed, len(sites)):
-            heading = "too many sites would refuse the training, so none was asked"
+            heading = "too many sites would refuse the training run, so none was asked"
             raise CommandError("\n  ".join([heading, *obstacles]))
         if obstacles:
-            self._say("warning: these sites will refuse the training", *obstacles)
+            self._say("warning: these sites will refuse the training run", *obstacles)
         if training is not None:
             self._warn_of_shortage(self.overview(client), training)
 
@@ -316,14 +325,16 @@ class Preparation:
         fitting = len(_matching_sites(hub, self._draft)) + len(match_actors(hub.invited, fleet.devices))
         advice = shortage_advice(needed, fitting, len(hub.all_devices), smaller_run_advice(training.study))
         if advice and fitting:  # without any site, the first run waits too, and says why
-            self._say(f"the training needs {counted(needed, 'site')}, and can have {fitting}", advice)
+            self._say(
+                f"the training run needs {counted(needed, 'site')}, but can have only {fitting}", advice
+            )
 
     def _after_survey(self, client: HubClient, survey: Submission) -> Submission | None:
         """Ask the sites for the format of a reader's samples, and return the training for that format."""
         self._check_obstacles(client)
         number = _queue_first_run(client, survey)
         self._say(
-            f"run {number} asks the sites for the shape of their samples; the training follows it",
+            f"run {number} asks the sites for the shape of their samples; training follows",
             f"to do without this run, simulate the training first, or {SAMPLE_ADVICE}",
         )
         result = self._wait_for_result(client, number, f"to end it: roleml stop {number}")
@@ -332,7 +343,9 @@ class Preparation:
         surveyed = common_format(result["formats"])
         classes = surveyed.schema["classes"]
         if surveyed.schema["task"] == "classification" and not self._draft.options.get("classes"):
-            self._say(f"note: the sites have the classes {abbreviate_names(classes)}; else set 'classes'")
+            self._say(
+                f"note: the sites have the classes {abbreviate_names(classes)}. To use others, set 'classes'"
+            )
         return replace(self._draft, surveyed=surveyed).submission()
 
     def _with_all_categories(self, client: HubClient, submission: Submission) -> Submission:
@@ -372,11 +385,11 @@ class Preparation:
             study = replace(study, settings=study_settings(draft.options))
             number = _queue_first_run(client, study.submission())
             self._say(
-                f"run {number} is a study of the sites' columns, categories and scales; the training "
-                "follows it"
+                f"run {number} is a preliminary study that collects the sites' columns, categories and "
+                "scales; training follows"
             )
         to_continue = f"to continue, add --study {number}"
-        to_reuse = f"; to use it again, add --study {number}"
+        to_reuse = f"; to reuse the study, add --study {number}"
         if draft.from_python:
             to_continue = f"to end it: roleml stop {number}"
             to_reuse = ""
@@ -391,7 +404,7 @@ class Preparation:
         if "sampled_from" in statistics.study:
             sites = f"{len(statistics.study['clients']):,} of {statistics.study['sampled_from']:,} sites"
         inputs = ", ".join(column["name"] for column in schema["inputs"])
-        self._say(f"the study of {sites} gives the inputs {inputs}{to_reuse}")
+        self._say(f"the study of {sites} found the input columns {inputs}{to_reuse}")
         if schema["task"] == "classification" and not draft.options.get("classes"):
             self._say(f"note: {describe_classes(schema['classes'])}")
         return schema
@@ -402,7 +415,7 @@ class Preparation:
         try:
             self.first_run = watch(client, number, self._say)
         except KeyboardInterrupt:
-            self._say(f"the study goes on, and the training is not submitted; {after_interruption}")
+            self._say(f"the study continues, but the training run was not submitted; {after_interruption}")
             raise
         if self.first_run.state != "finished":
             return None
@@ -425,7 +438,7 @@ def _note_on_draws(draft: Draft) -> str:
     """Return how to repeat a run's draws of sites, or how to vary them if the run delivers, or ""."""
     fleet = draft.fleet
     if fleet.draw_seed is not None:
-        return f"'draw_seed: {fleet.draw_seed}' in 'fleet' repeats this run's draws of sites"
+        return f"to select the same sites again, set 'draw_seed: {fleet.draw_seed}' in 'fleet'"
     options = draft.options
     seed = options.get("seed", value_at(draft.config, "experiment", "seed"))
     if not fleet.deliver_as or not options.get("per_round") or seed == -1:
@@ -464,8 +477,8 @@ def _check_study_fits(draft: Draft, *, is_requested: bool) -> None:
         raise CommandError("the model of 'start_from' keeps its own columns and scales; remove --study")
     if not is_requested and has_noise(options):
         raise CommandError(
-            "this run has noise, and a study of the sites would reveal exact means without it. To allow "
-            "that, add --study; else add 'schema: !include schema.json', and make that file from public or "
+            "this run uses DP, but a study of the sites would reveal exact means. To allow that, add "
+            "--study. Otherwise, add 'schema: !include schema.json', and make that file from public or "
             "invented rows: roleml data SAMPLE --json"
         )
 
@@ -476,7 +489,7 @@ def _reason_against_study(get_overview: Callable[[], Overview], draft: Draft) ->
     if draft.from_python:
         advice = "; list all of them in 'types'"
     if has_noise(draft.options):
-        return f"a study has no noise{advice}"
+        return f"a study is not covered by DP{advice}"
     if draft.options.get("script") or draft.options.get("model") != "mlp":
         return f"your model may need this number of inputs{advice}"
     try:

@@ -14,6 +14,7 @@ from roleml.hub.at_user.downloads import RunWarnings
 from roleml.hub.at_user.own_transfers import transfer_interval_s
 from roleml.hub.common.delivery import UNDELIVERABLE
 from roleml.hub.common.messages import OPEN, RunView
+from roleml.hub.common.reasons import display_reason
 from roleml.hub.common.status_text import explain_state, progress_cells
 from roleml.library.caveats import SiteAbsence
 from roleml.library.recorder.progress import BATCHES_S, LEAST_SHARE
@@ -80,7 +81,11 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
     elif view.held_back:
         say(f"warning: {view.delivery}")
     elif view.delivery:  # right after the end, its count would always be zero
-        news = "the model is ready, and the sites now fetch it" if has_seen_it_open else view.delivery
+        news = (
+            "the model is ready, and the sites are downloading it"
+            if has_seen_it_open
+            else display_reason(view.delivery)
+        )
         say(news, "'roleml runs --broker' shows how many sites have it")
     return view
 

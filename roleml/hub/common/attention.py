@@ -13,10 +13,10 @@ MOST_PROBLEMS = 5
 #: the kinds of problems in the order of a summary, each with the words for its rarer problems
 _KINDS = {
     "failure": "other failures or refusals",
-    "model": "other reasons for lacking a model",
+    "model": "other reasons for a missing model",
     "pause": "paused for other reasons",
     "setup": "other problems with their setup",
-    "approval": "other runs wait for their owners' approval",
+    "approval": "other runs are waiting for their owners' approval",
     "absence": "absent for other reasons",
 }
 _DAY_S = 86400
@@ -30,7 +30,7 @@ def _problems_of(device: DeviceView) -> list[tuple[str, str]]:
         verb = "refused" if failure.is_refusal else "failed in"
         found.append(("failure", f"{verb} run {failure.run}: {failure_cause(failure)}"))
     found += [
-        ("model", f"lacks {model.owner}/{model.name} of run {model.offered}: {model.problem}")
+        ("model", f"is missing {model.owner}/{model.name} from run {model.offered}: {model.problem}")
         for model in device.models
         if model.problem
     ]
@@ -41,8 +41,12 @@ def _problems_of(device: DeviceView) -> list[tuple[str, str]]:
     if device.unaccepted_keys:
         found.append(("setup", f"has not accepted the key of {abbreviate_names(device.unaccepted_keys)}"))
     if device.has_other_key_rule:
-        found.append(("setup", "is left out of runs, since its 'verify_keys' differs from the other sites"))
-    found += [("approval", f"run {run} waits for its owner's approval") for run in device.unapproved_runs]
+        found.append(
+            ("setup", "is excluded from runs because its 'verify_keys' differs from the other sites")
+        )
+    found += [
+        ("approval", f"run {run} is waiting for its owner's approval") for run in device.unapproved_runs
+    ]
     if device.state == "invited":
         found.append(("absence", "has not joined"))
     if device.state == "offline":
@@ -92,5 +96,5 @@ def attention_lines(devices: Sequence[DeviceView]) -> list[str]:
     return [
         head,
         *align_columns([["SITES", "PROBLEM"], *rows]),
-        "with --json, this lists each of these sites",
+        "add --json to list all of these sites",
     ]

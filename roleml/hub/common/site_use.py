@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 
 from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT
 
 #: the remark after each fact that the site cannot verify
-HUBS_WORD = "(on the hub's word)"
+HUBS_WORD = "(according to the hub)"
 #: the entry of `Use.protection` for the rule `sandbox`, and the limit that goes with each mention of it
 SANDBOX = "sandbox"
 SANDBOX_LIMIT = (
-    "Signed code can still read and send the run's data, skip noise and charges, and pose as this machine"
+    "Signed code can still read and send the run's data, bypass DP noise and the privacy budget, and "
+    "impersonate this machine"
 )
+#: the displayed forms of the stored phrases in `Use.protection`, which must not change: see `Use.covers`
+_PROTECTIONS = {
+    r"secure-sum": "secure aggregation (secure-sum)",
+    r"noise that (.+) adds for each record": r"record-level DP, with noise added by \1",
+    r"noise that (.+) adds for the whole site": r"client-level DP, with noise added by \1",
+    r"this device": "this site",
+    r"min_count (\d+)": r"at least \1 rows per class, category or batch (min_count)",
+}
+#: the meanings of the library's roles whose names say little
+_ROLES = {"epoch": "RoleML's standard trainer", "record-trainer": "RoleML's DP-SGD trainer"}
 
 
 @dataclass(frozen=True)
@@ -72,7 +84,9 @@ class Use:
     @property
     def rights(self) -> str:
         """The words for what the run's signed code would get."""
-        return "the run's data and this site's login" if self.is_sandboxed else "all rights of this site"
+        return (
+            "the run's data and this site's login" if self.is_sandboxed else "all of this site's permissions"
+        )
 
     def covers(self, other: Use) -> bool:
         """Tell whether another use does nothing beyond this one. `min_count` is the owner's own choice."""
@@ -95,33 +109,42 @@ class Use:
         purpose = self.purpose and f'"{self.purpose}" (the submitter\'s words)'
         delivers = self.delivers and f"the final model, which this site stores as {self.delivers}"
         if self.only_delivers:
-            data = "none: the run has finished, and nothing of it runs here"
+            data = "none: the run has finished, and no part of it runs here"
             return [("purpose", purpose), ("model", self.model), ("delivers", delivers), ("data", data)]
-        code = "only installed code"
+        code = "only code that is installed here"
         sandbox = ""
         if self.signed and self.is_sandboxed:
-            code = "its own, signed, in a sandbox"
+            code = "the submitter's signed code, in a sandbox"
             sandbox = f"on: it hides your other files and your network. {SANDBOX_LIMIT}"
         elif self.signed:
-            code = "its own, signed, with all rights of the site"
+            code = "the submitter's signed code, with all of this site's permissions"
             sandbox = "off: the code can reach your other files and your network"
-        other_sites = "the hub has not named them"
+        other_sites = "the hub did not name them"
         smallest_sum = ""
         if self.is_open:
-            other_sites = "the run is open: any invited site may join, also later. The hub draws each cohort"
-            smallest_sum = f"the smallest has {self.smallest_sum} sites"
+            other_sites = (
+                "the run is open to any invited site, even one that joins later. The hub selects each "
+                "round's sites"
+            )
+            smallest_sum = f"each secure sum combines at least {self.smallest_sum} sites"
             if self.smallest_sum == 1:
-                smallest_sum = "none, so the hub sees each answer of this site"
+                smallest_sum = "no secure aggregation, so the hub sees each of this site's updates"
         elif self.other_sites is not None:
             other_sites = f"{', '.join(self.other_sites) or 'none'} {HUBS_WORD}"
         rounds = f"{self.rounds} {HUBS_WORD}" if self.rounds else ""
         if rounds and self.ends_when_converged:
             rounds = f"up to {rounds}"
-        columns = "all that the rules allow" if self.columns is None else ", ".join(self.columns)
+        columns = "all that your rules allow" if self.columns is None else ", ".join(self.columns)
         ranges = ", ".join(self.valid_ranges)
-        epsilon = "the site adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"
+        epsilon = (
+            "not applicable: this site adds no DP noise"
+            if self.epsilon is None
+            else f"up to {self.epsilon:.3g}"
+        )
         protection = "; ".join(each for each in self.protection if each != SANDBOX)  # it hides no data
-        protection = protection.replace("this device", "this site")  # see `Noise.__str__`
+        for stored, shown in _PROTECTIONS.items():
+            protection = re.sub(stored, shown, protection)
+        roles = [f"{each} ({_ROLES[each]})" if each in _ROLES else each for each in self.roles]
         return [
             ("purpose", purpose),
             ("model", self.model),
@@ -130,7 +153,7 @@ class Use:
             ("rounds", rounds),
             ("other sites", other_sites),
             ("each round", self.rows_per_round and f"{self.rows_per_round} {HUBS_WORD}"),
-            ("roles", ", ".join(self.roles)),
+            ("roles", ", ".join(roles)),
             ("code", code),
             ("sandbox", sandbox),
             ("digest", self.code_digest),

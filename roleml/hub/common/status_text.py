@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
 from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView, SiteFailure, SiteModel
+from roleml.hub.common.reasons import display_reason
 from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.transfers import transfer_lines
@@ -30,6 +31,14 @@ _MOST_CLASSES = 20
 #: the characters of a site's last failure in a list of sites
 _LONGEST_CAUSE = 200
 _SITE_STATES = ("busy", "free", "paused", "offline", "invited")
+#: the meanings of a site's rules, for a user who has never seen a site's file
+_RULE_MEANINGS = {
+    "min_count": "minimum rows per class, category or batch",
+    "requires": "protection that every run must use",
+    "epsilon": "total privacy budget",
+    "max_seconds": "time limit per run",
+    "approve": "the owner must approve each run",
+}
 
 
 def progress_cells(run: RunView) -> list[str]:
@@ -43,21 +52,22 @@ def progress_cells(run: RunView) -> list[str]:
         return [run.position, metric, "", ""]
     sites = f"{run.present} of {counted(len(run.hosts), 'site')}"
     if run.fleet is not None:
-        sites = counted(run.fleet.fitting, "site")
+        sites = f"fleet of {run.fleet.fitting:,}"  # not all of them have taken part
         if run.state in OPEN:
-            sites = f"{run.fleet.available} of {sites} available"
+            sites = f"{run.fleet.available} of {counted(run.fleet.fitting, 'site')} available"
     return [run.position, metric, sites, clock(run.seconds)]
 
 
 def describe_fleet(run: RunView) -> str:
-    """Return the numbers of an open run's sites by their state, or an empty text for any other run."""
+    """Return the numbers of an open run's sites by their state, or an empty text if they tell nothing."""
     fleet = run.fleet
-    if fleet is None or not fleet.fitting:
+    if fleet is None or not fleet.fitting or not (run.state in OPEN or fleet.absent):
         return ""
     active = f", {fleet.active} active" if run.state == "running" else ""
     absent = "".join(f"; {reason}: {count}" for reason, count in fleet.absent.items())
-    when = "open run" if run.state in OPEN else "at its end"
-    return f"{when}: {fleet.available} of {counted(fleet.fitting, 'site')} available{active}{absent}"
+    when = "fleet" if run.state in OPEN else "fleet at the end"
+    text = f"{when}: {fleet.available} of {counted(fleet.fitting, 'site')} available{active}{absent}"
+    return f"{text} (a failing site counts as available while it is online)" if run.failures else text
 
 
 def describe_classes(classes: Sequence[str]) -> str:
@@ -68,7 +78,7 @@ def describe_classes(classes: Sequence[str]) -> str:
 def state_and_refusals(run: RunView) -> list[str]:
     """Return the state with its reason, and a line for each refusal."""
     joint = " " if run.reason.startswith("by ") else ": "
-    reason = run.reason
+    reason = display_reason(run.reason)
     causes = dict[str, str]()
     for machine, error in run.refusals.items():
         effect, actor, cause = split_failure(error)
@@ -77,7 +87,7 @@ def state_and_refusals(run: RunView) -> list[str]:
         origin = run.hosts.get(actor, machine)
         if origin in run.refusals:  # that site has a line of its own
             origin = machine
-        causes[origin] = cause
+        causes[origin] = display_reason(cause)
     return [
         joint.join(filter(None, [run.state, reason])),
         *(f"{who}: {obstacle}" for who, why in _group_causes(run, causes) for obstacle in why.split(ALSO)),
@@ -102,14 +112,14 @@ def plain_error(text: str) -> str:
 
 def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
     """Return lines with the reason for a run's state, its refusals and warnings, and the awaited sites."""
-    verb = "waiting for" if run.state in OPEN else "not yet ended on"
+    verb = "waiting for" if run.state in OPEN else "still stopping on"
     lines = state_and_refusals(run)
     if not run.reason:  # the first line would only repeat the state
         del lines[0]
     if describe_fleet(run):
         lines.insert(1 if run.reason else 0, describe_fleet(run))
-    causes = {name: split_failure(error)[2] for name, error in run.failures.items()}
-    how_often = "in every round" if run.fleet is None else "whenever drawn"
+    causes = {name: display_reason(split_failure(error)[2]) for name, error in run.failures.items()}
+    how_often = "in every round" if run.fleet is None else "whenever it was selected"
     for who, cause in _group_causes(run, causes):
         if f"{who}: {cause}" not in lines:
             lines.append(f"{who} failed {how_often}: {cause}")
@@ -118,7 +128,7 @@ def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
     waiting = {name: why for name, why in run.waiting.items() if why != run.transfers.get(name)}
     lines += [f"{verb} {who} ({why})" for who, why in _group_by_text(waiting)]
     if run.delivery:
-        lines.append(run.delivery)
+        lines.append(display_reason(run.delivery))
     return lines + transfer_lines(run.transfers)
 
 
@@ -177,7 +187,7 @@ def _consent_lines(devices: Sequence[DeviceView]) -> list[str]:
     if not doubters:
         return []
     unaccepted = abbreviate_names(sorted({name for each in devices for name in each.unaccepted_keys}))
-    return [printable(f"new keys ({unaccepted}) wait for the consent of {abbreviate_names(doubters)}")]
+    return [printable(f"new keys ({unaccepted}) are waiting for consent from {abbreviate_names(doubters)}")]
 
 
 def device_history(device: DeviceView) -> list[tuple[str, str]]:
@@ -197,17 +207,17 @@ def device_history(device: DeviceView) -> list[tuple[str, str]]:
 
 
 def _describe_model(model: SiteModel) -> str:
-    """Return a text such as "alice/wear of run 3; run 5 is offered: pending"."""
+    """Return a text such as "alice/wear from run 3; update to run 5: pending"."""
     name = f"{model.owner}/{model.name}"
-    text = f"no {name}" if model.run is None else f"{name} of run {model.run}"
+    text = f"no {name}" if model.run is None else f"{name} from run {model.run}"
     if model.problem:
-        return f"{text}; run {model.offered} is offered: {model.problem}"
+        return f"{text}; update to run {model.offered}: {model.problem}"
     return text if model.offered else f"{text}, which the hub no longer offers"
 
 
 def failure_cause(failure: SiteFailure) -> str:
     """Return the cause of a site's failure in one short line."""
-    cause = " ".join(split_failure(failure.reason)[2].split())
+    cause = " ".join(display_reason(split_failure(failure.reason)[2]).split())
     return cause if len(cause) <= _LONGEST_CAUSE else f"{cause[:_LONGEST_CAUSE]} ..."
 
 
@@ -227,15 +237,15 @@ def device_details(device: DeviceView) -> list[tuple[str, str]]:
     if site is None:
         return lines
     for name in site.data:
-        text = "one data set, under any name" if name == "*" else name
+        text = "one data set, used for every run" if name == "*" else name
         if name in site.restricted:
-            text += ", without some columns"
+            text += ", with some columns withheld"
         if name in site.budget_left:
             text += f", with about {site.budget_left[name]:.3g} of its epsilon left"
         lines.append(("data", text))
     for key, rule in site.rules.items():
         text = json.dumps(rule, ensure_ascii=False, default=str, skipkeys=True).replace('"', "")
-        lines.append((key, text))
+        lines.append((key, f"{text} ({_RULE_MEANINGS[key]})" if key in _RULE_MEANINGS else text))
     return lines
 
 
@@ -259,7 +269,7 @@ def status_lines(overview: Overview) -> list[str]:
     if runs:
         lines += ["", *run_table(runs)]
     if overview.paused:
-        lines += ["", printable(f"the hub is paused, so no run can go on: {overview.paused}")]
+        lines += ["", printable(f"the hub is paused, so no run can continue: {overview.paused}")]
     return lines
 
 

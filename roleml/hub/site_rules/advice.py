@@ -12,7 +12,7 @@ _SERVERS = ("coordinator", "statistics-server", "tree-server")
 #: what a site reveals without secure sums, by architecture
 _REVEALED = {
     "gossip": "its neighbours and the hub then see each of its models, which can reveal its rows",
-    "local": "the hub then sees its own scores",
+    "local": "the hub then sees this site's individual scores",
 }
 _REVEALED_TO_SERVER = "the hub then sees each of its answers, which can reveal its rows"
 

@@ -264,7 +264,7 @@ def _min_count_objections(settings: DeviceSettings, run: Proposal) -> Iterator[s
         for role in (role for role in (*run.own, *run.at_hub) if is_class(role, short)):
             asked = options_of(role, key).get("min_count", _DEFAULT_MIN_COUNT)
             if not (isinstance(asked, int | float) and asked >= least):
-                yield f"is {least}, and that of the run is {asked}; write '{example.format(least)}'"
+                yield f"is {least}, but the run's is {asked}; write '{example.format(least)}'"
     if _has_strong_noise(settings, run):
         return
     for reading in readings_in(run.own):
@@ -400,6 +400,6 @@ def describe_rules(settings: DeviceSettings) -> Iterator[str]:
         f"min_count {settings.least_rows}" if rule == "min_count" else rule
         for rule in settings.rules_in_force
     ]
-    yield f"its rules are {', '.join(rules + ['approve'] * settings.approve)}"
+    yield f"this site's rules: {', '.join(rules + ['approve'] * settings.approve)}"
     if settings.epsilon is not None:
-        yield f"it counts the spent epsilon in {settings.own_folder / LEDGER}; never delete that file"
+        yield f"this site tracks its spent epsilon in {settings.own_folder / LEDGER}; never delete that file"

@@ -74,9 +74,9 @@ class KeyChange:
     def describe_removal(self) -> str:
         """Return the words before the command that accepts a change which `only_removes`."""
         return (
-            f"the hub passes on fewer signing keys ({self.summary}). No run needs your consent for that. You "
-            "can stop accepting the removed keys, but each new key then needs your consent. To do so, if the "
-            "other sites confirm this fingerprint:"
+            f"the hub now lists fewer signing keys ({self.summary}). No run needs your consent for that. "
+            "You can stop accepting the removed keys, but each new key then needs your consent. To do so, "
+            "if the other sites confirm this fingerprint:"
         )
 
 
@@ -107,10 +107,13 @@ class KeysInUse:
             lines = ["You have confirmed it, so each further key needs your consent."]
             consequence = ""
         elif not self.needs_confirmation:
-            lines = ["There is nothing to compare until this site has the key of another one."]
+            lines = ["There is nothing to compare until this site has another site's key."]
             consequence = " You still trust the hub for each missing key."
         else:
-            lines = ["Compare it with the other sites, for example by phone. Until then, you trust the hub."]
+            lines = [
+                "Compare it with the other sites' owners, for example by phone. Until then, you rely on "
+                "the hub not to forge keys."
+            ]
             consequence = " Unless you confirm the fingerprint, you still trust the hub for each missing key."
         if self.missing:
             lines.append(f"Not joined yet: {some_of(self.missing, _MOST_NAMES)}.{consequence}")
@@ -118,7 +121,7 @@ class KeysInUse:
 
     def describe(self, device_folder: Path) -> list[str]:
         """Return lines with the fingerprint, its meaning, and the command that confirms it."""
-        lines = [f"the keys of {self.site_names} have the fingerprint {self.fingerprint}."]
+        lines = [f"the signing keys of {self.site_names} have the fingerprint {self.fingerprint}."]
         lines += self.describe_trust()
         if self.needs_confirmation:
             # Only a change that waits for consent has a complete command, so the two cannot be confused.
@@ -174,10 +177,10 @@ def consent_to_keys(device_folder: Path, confirmed_fingerprint: str) -> KeyChang
         return KeyChange("", given)
     expected = change or in_use
     if expected is None:
-        raise CommandError(f"no keys wait for your consent at the site in {device_folder}")
+        raise CommandError(f"no keys are waiting for your consent at the site in {device_folder}")
     raise CommandError(
-        f"the keys that the hub has passed on have another fingerprint, {expected.fingerprint}; "
-        "nothing was accepted. Compare it with the other sites again"
+        f"the hub's list of keys has a different fingerprint, {expected.fingerprint}; nothing was accepted. "
+        "Compare it with the other sites again"
     )
 
 
@@ -204,12 +207,10 @@ def _provide_own_key(folder: Path, name: str) -> None:
         if name in accepted:
             logger.warning("%s was missing, so this site has a new key, which the others must accept", file)
         else:
-            logger.info("made the signing key %s, which stays on this machine", file)
+            logger.info("created the signing key %s, which stays on this machine", file)
     elif name not in accepted:  # as after a power cut between the two files
         if (folder / _MET).exists():
-            logger.warning(
-                "%s has lost keys, so those of the other sites need your consent", folder / _PUBLIC
-            )
+            logger.warning("%s has lost keys, so the other sites' keys need your consent", folder / _PUBLIC)
         write_public(folder, {**accepted, name: public_key_of(file)})
 
 
@@ -368,8 +369,8 @@ class Keyring:
         if summary:
             change = KeyChange(summary, fingerprint(wanted))
             advice = (
-                f"the hub passes on other signing keys ({summary}). This site takes no part in runs with a "
-                "key that you have not accepted. If the other sites confirm this fingerprint:"
+                f"the hub now lists different signing keys ({summary}). This site takes no part in runs "
+                "with a key that you have not accepted. If the other sites confirm this fingerprint:"
             )
             if change.only_removes:
                 advice = change.describe_removal()

@@ -43,7 +43,7 @@ def _problems_of_device(study: Study, name: str) -> Iterator[str]:
     """Yield the reasons why a site does not fit into the run's actors, groups or gossip graph."""
     others = one_by_one(each for each in study.config["profiles"] if each["name"] != "client")
     if any(each["name"] == name for each in others):
-        yield f"the run has another actor named {name}; rename the site, or leave it out with --devices"
+        yield f"the run has another actor named {name}; rename the site, or exclude it with --devices"
     groups = groups_in(study, [name])
     own = [actor for actor, devices in groups.items() if devices]
     if groups and not own:

@@ -12,7 +12,7 @@ from roleml.runs.config_reader import class_of, is_class, options_of
 #: the role that tells the submitter the shape of a reader's samples, and finds their classes
 FORMAT_DESCRIBER = "roleml.hub.execution.format_survey.FormatDescriber"
 #: two objections, which follow the name of a rule
-NO_EXACT_SCORES = "allows no exact scores, so it cannot test a model; leave it out with 'devices' in 'fleet'"
+NO_EXACT_SCORES = "allows no exact scores, so it cannot test a model; exclude it with 'devices' in 'fleet'"
 READER_SEES_ALL = "cannot hold for a 'reader', which would see the whole file; let RoleML read the table"
 
 

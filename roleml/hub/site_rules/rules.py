@@ -170,7 +170,9 @@ def read_rules(values: Mapping[str, Any], problems: Problems) -> dict[str, Any]:
     elif "requires" in values:
         found["requires"] = None
     if values.get("environment", {}).get(IDENTIFIERS, WITHHOLD) != WITHHOLD:
-        problems.add(("environment", IDENTIFIERS), f"expected {WITHHOLD}; else remove it", at_value=True)
+        problems.add(
+            ("environment", IDENTIFIERS), f"expected {WITHHOLD}; correct or remove it", at_value=True
+        )
     given = values.get("epsilon")
     if given is not None:
         if not isinstance(given, Mapping):

@@ -134,10 +134,10 @@ class Settings:
         list[str],
         Field(_PERIODS, "the local times at which it works, such as [mon-fri 18:00-06:00, sat-sun]"),
     ] = field(default_factory=list)
-    max_runs: Annotated[int, Field(Integer(1), "the largest number of runs at the same time")] = 4
+    max_runs: Annotated[int, Field(Integer(1), "the maximum number of concurrent runs")] = 4
     threads: Annotated[int | None, Field(Integer(1), "the threads of NumPy and torch in each run")] = None
     loader_workers: Annotated[
-        int | None, Field(Integer(0), "the most worker processes with which a run's loader reads the data")
+        int | None, Field(Integer(0), "the maximum number of worker processes for a run's data loader")
     ] = field(default=None, kw_only=True)
     memory_mb: Annotated[int | None, Field(Integer(1), "end a run whose process needs more memory")] = None
     min_free_mb: Annotated[int, Field(Integer(0), "pause while the folder's disk has less free space")] = 200
@@ -151,12 +151,12 @@ class Settings:
     password: Annotated[
         str | None, "the password for 'broker', which ROLEML_BROKER then does not replace"
     ] = field(default=None, kw_only=True, repr=False)
-    authority: Annotated[
-        str | None, Field(_CERTIFICATE, "the certificate that has signed that of the broker, as PEM text")
-    ] = field(default=None, kw_only=True)
+    authority: Annotated[str | None, Field(_CERTIFICATE, "the broker's CA certificate, in PEM format")] = (
+        field(default=None, kw_only=True)
+    )
     proxy: Annotated[
         str | None,
-        Field(Name("a proxy", Proxy.parse), "the HTTP proxy that leads to the broker, as http://host:port"),
+        Field(Name("a proxy", Proxy.parse), "the HTTP proxy for reaching the broker, as http://host:port"),
     ] = field(default=None, kw_only=True, repr=False)
     sandbox: Annotated[
         Sandbox | None,

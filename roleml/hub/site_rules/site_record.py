@@ -212,8 +212,8 @@ class SiteRecord(Record):
             if run.id == id:
                 return run
         raise CommandError(
-            f"the record in {self.folder} has no run {id}; "
-            f"'roleml runs {quote_path(self.folder)}' lists its runs"
+            f"the audit log in {self.folder} has no run {id}; 'roleml runs {quote_path(self.folder)}' lists "
+            "its runs"
         )
 
     def approve(self, id: str) -> SiteRun:
@@ -223,7 +223,7 @@ class SiteRecord(Record):
             self.require_trust(run)
             self._add_event("approved", run, by=login_name())
         elif not (run.is_open and run.approved_by):
-            raise CommandError(f"run {id} does not wait for an approval; its state is: {run.state}")
+            raise CommandError(f"run {id} is not waiting for approval; its state is: {run.state}")
         return self.find(id)
 
     def require_trust(self, run: SiteRun) -> None:
@@ -359,7 +359,7 @@ class SiteRecord(Record):
             or has_finished
         ):
             run_id = self._add_event_with_files("asked", run, submission, use)
-            text = "run %s of %s waits for your approval; to read what it does: roleml runs %s"
+            text = "run %s of %s waits for your approval; to review it, run: roleml runs %s"
             logger.warning(text, run_id, run.owner, quote_path(self.folder))
         elif use.other_sites not in (None, run.use.other_sites):
             self._add_event("sites", run, use=replace(run.use, other_sites=use.other_sites))

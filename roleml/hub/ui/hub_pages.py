@@ -48,9 +48,10 @@ def overview_page(overview: Overview, run_filter: RunFilter = ALL_RUNS) -> str:
     run_cards = "".join(_run_card(run, f"runs/{run.number}/") for run in overview.runs if run.state in OPEN)
     ended = [run for run in reversed(overview.runs) if run.state not in OPEN]
     rows = [_ended_row(run) for run in ended if run_filter.matches(run.state, _searchable_texts(run))]
+    run_cards = run_cards or note("None. Start one with: roleml submit FILE")
     return (
         page_header(overview.user, figures)
-        + f'<h2>Current runs</h2><div class="cards">{run_cards or note("None: roleml submit FILE")}</div>'
+        + f'<h2>Current runs</h2><div class="cards">{run_cards}</div>'
         + _attention_section(devices)
         + models_section(overview)
         + f"<h2>Sites</h2>{_sites_section(devices)}"
@@ -78,13 +79,13 @@ def _sites_section(devices: list[DeviceView]) -> str:
     """Return the HTML of a card for each site. A large fleet gets a folded list for each state instead."""
     if len(devices) <= MOST_SITES:
         cards = "".join(map(_device_card, devices))
-        return f'<div class="cards small">{cards or note("None yet: roleml join")}</div>'
+        return f'<div class="cards small">{cards or note("None yet. Add one with: roleml join")}</div>'
     rows = []
     for state, group in group_sites(devices).items():
         lines = [(each.name, _site_facts(each)) for each in group]
         names = abbreviate_names([each.name for each in group])
         rows.append(folded_row(counted(len(group), "site"), state, names, labelled_list(lines)))
-    return "".join(rows) + note("For the data sets and rules of each site: roleml devices")
+    return "".join(rows) + note("To see each site's data sets and rules, run: roleml devices")
 
 
 def _site_facts(device: DeviceView) -> str:
@@ -100,21 +101,21 @@ def run_banner(run: RunView) -> str:
     if run.queue_filter:
         advice = (
             f'Its connections and consumers have "run {run.number} of {run.owner}" in their names. '
-            "On the page of the queues, tick Regex, and filter by:"
+            "On the Queues page, tick Regex and filter by:"
         )
         content = note(advice) + code_block(run.queue_filter)
-        card += f"<details><summary>In RabbitMQ's management pages</summary>{content}</details>"
+        card += f"<details><summary>In RabbitMQ's management UI</summary>{content}</details>"
     if errors:
-        card += f"<details><summary>The error in full</summary><pre>{escape(errors)}</pre></details>"
+        card += f"<details><summary>Full error</summary><pre>{escape(errors)}</pre></details>"
     return f'{PAGE_STYLE}<a class="back" href="../../">All runs</a><div class="banner">{card}</div>'
 
 
 def stop_confirmation(run: RunView) -> str:
     """Return the HTML of the page that asks a user whether to stop a run."""
     return (
-        f"<h1>Stop run {run.number}?</h1><p>{escape(run.name)} of {escape(run.owner)} ends on all sites. "
-        'You can still fetch its results.</p><form class="row" method="post">'
-        '<a href="./">Let it go on</a><button class="button stop">Stop the run</button></form>'
+        f"<h1>Stop run {run.number}?</h1><p>{escape(run.owner)}'s run {escape(run.name)} will end on all "
+        'sites. You can still fetch its results.</p><form class="row" method="post">'
+        '<a href="./">Keep it running</a><button class="button stop">Stop the run</button></form>'
     )
 
 

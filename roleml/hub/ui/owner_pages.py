@@ -6,6 +6,7 @@ from html import escape
 from importlib.util import decode_source
 from pathlib import Path
 
+from roleml.hub.common.reasons import display_reason
 from roleml.hub.common.site_use import SANDBOX_LIMIT
 from roleml.hub.site_rules.keyring import (
     UNVERIFIED_NOTICE,
@@ -48,7 +49,7 @@ def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
         "waiting for you": len(waiting) + (change is not None and not change.only_removes),
         "running": sum(run.state == "running" for run in runs),
         "ended": len(ended),
-        "sent in all": size(sum(run.nbytes for run in runs)),
+        "sent in total": size(sum(run.nbytes for run in runs)),
     }
     page = page_header(record.folder.absolute().name, figures)
     page += "".join(note(fault, "bad") for fault in record.faults())
@@ -77,13 +78,13 @@ def confirmation_page(record: SiteRecord, run: SiteRun, action: str) -> str:
     """Return the HTML of the page on which the owner confirms the action `approve`, `try` or `stop`."""
     verb, effect = {
         "approve": ("Approve", "may then use this site once"),
-        "try": ("Try", "runs on one batch of your data. RoleML sends nothing of that, not even the outcome"),
-        "stop": (_stop_verb(run), "goes on without this site, if it can"),
+        "try": ("Try", "runs on one batch of your data. RoleML sends nothing, not even the outcome"),
+        "stop": (_stop_verb(run), "continues without this site, if it can"),
     }[action]
     if run.use is not None and run.use.only_delivers:
         effect = "may then store its model here" if action == "approve" else "then stores no model here"
     return (
-        f"<h1>{verb} run {run.id}?</h1><p>{escape(run.name)} of {escape(run.owner)} {effect}.</p>"
+        f"<h1>{verb} run {run.id}?</h1><p>{escape(run.owner)}'s run {escape(run.name)} {effect}.</p>"
         f'{labelled_list(run_details(record, run))}<form class="row" method="post">{_BACK}'
         f'<button class="button {action}">{verb} the run</button></form>'
     )
@@ -96,8 +97,8 @@ def code_page(record: SiteRecord, run: SiteRun) -> str:
         page += f'<p class="bad">Trusted code runs in a sandbox. {escape(SANDBOX_LIMIT)}.</p>'
     elif run.use is not None and run.use.signed:
         page += (
-            '<p class="bad">Trusted code gets all rights of this site. It can read, change and send any '
-            "file that the site can, and it can ignore your rules.</p>"
+            '<p class="bad">Trusted code gets the full permissions of this site. It can read, change and '
+            "send any file that the site can, and it can ignore your rules.</p>"
         )
     page += labelled_list(run_details(record, run))
     folder = record.files_of(run)
@@ -105,9 +106,9 @@ def code_page(record: SiteRecord, run: SiteRun) -> str:
         name = printable(file.relative_to(folder).as_posix())
         page += f"<h3>{escape(name)}</h3>{code_block(_numbered_source(file))}"
     if run.use is not None and run.needs_trust and run.state == "waiting":
-        scope = "in the sandbox" if run.is_sandboxed else "with all rights"
+        scope = "in the sandbox" if run.is_sandboxed else "with all permissions"
         page += (
-            note("Your trust covers only this submission. The run then still waits for your approval.")
+            note("Your trust covers only this submission. The run will still need your approval.")
             + f'<form class="row" method="post" action="trust?digest={escape(run.use.code_digest)}">{_BACK}'
             f'<button class="button stop">Trust this code {scope}</button></form>'
         )
@@ -116,10 +117,10 @@ def code_page(record: SiteRecord, run: SiteRun) -> str:
 
 def trial_page(run: SiteRun, has_worked: bool, output: str) -> str:
     """Return the HTML of the outcome of the owner's trial."""
-    outcome = "has worked" if has_worked else "has failed"
+    outcome = "succeeded" if has_worked else "failed"
     return (
-        f"{_BACK}<h1>The trial of run {run.id} {outcome}</h1>"
-        f"<p>RoleML has sent nothing. This output may have values of your data.</p>{code_block(output)}"
+        f"{_BACK}<h1>The trial of run {run.id} {outcome}</h1><p>RoleML sent nothing. This output may "
+        f"contain values from your data.</p>{code_block(output)}"
     )
 
 
@@ -146,14 +147,15 @@ def _keys_in_use_card(keys: KeysInUse) -> str:
 
 def _key_change_card(change: KeyChange) -> str:
     """Return the HTML that asks for the owner's consent to new keys, or offers to drop removed ones."""
-    title = (
-        "Removed keys, for which no run waits" if change.only_removes else "Keys that wait for your consent"
-    )
+    title = "Removed keys (no action needed)" if change.only_removes else "Keys waiting for your consent"
     return (
         f'<h2>{title}</h2><div class="card">'
         + labelled_list([("sites", change.summary), ("fingerprint", change.fingerprint)])
         + f'<form class="row" method="post" action="keys?fingerprint={escape(change.fingerprint)}">'
-        + note("The hub could forge keys. First compare the fingerprint with the other sites, as by phone.")
+        + note(
+            "The hub could forge keys. First compare the fingerprint with the other sites' owners, for "
+            "example by phone."
+        )
         + '<button class="button approve">Accept the keys</button></form></div>'
     )
 
@@ -177,7 +179,7 @@ def _action_buttons(run: SiteRun) -> str:
     if run.use is not None and run.use.signed:
         labels["code"] = "Read the code"
     if run.state == "waiting" and run.needs_trust:
-        labels["code"] = "Read the code, to trust it"
+        labels["code"] = "Review the code"
     elif run.state == "waiting" and run.use is not None and run.use.only_delivers:
         labels["approve"] = "Approve"
     elif run.state == "waiting":
@@ -203,7 +205,7 @@ def _summary_line(run: SiteRun) -> str:
 
 
 def _searchable_texts(run: SiteRun) -> list[str]:
-    texts = [run.id, run.name, run.reason, _summary_line(run)]
+    texts = [run.id, run.name, display_reason(run.reason), _summary_line(run)]
     if run.use is not None:
         texts += [text for _, text in run.use.lines()]
     return texts

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from roleml.hub.at_site.delivered_models import delivered_folder, key_in_use_in
 from roleml.hub.common.delivery import model_key
+from roleml.hub.common.reasons import display_reason
 from roleml.hub.common.record import Line
 from roleml.hub.common.site_use import HUBS_WORD
 from roleml.hub.common.status_text import align_columns
@@ -21,15 +22,15 @@ from roleml.shared.units import size
 
 #: the work of the library's roles, for an owner who does not know their names
 _WORK = {
-    "epoch": "trains a model, and sends its weights and scores",
-    "record-trainer": "trains a model with noise for each record, and sends its weights",
-    "script": "trains with a script, and sends its weights and scores",
-    "tester": "tests a finished model, and sends the counts and sums behind its scores",
+    "epoch": "trains a model and sends its weights and scores",
+    "record-trainer": "trains a model with record-level DP and sends its weights",
+    "script": "trains with a script and sends its weights and scores",
+    "tester": "evaluates a finished model and sends the counts and sums behind its scores",
     "statistics-client": "sends counts, sums and category names of the table's columns",
-    "tree-client": "grows decision trees, and sends sums over groups of rows, or the trees",
+    "tree-client": "grows decision trees and sends sums over groups of rows, or the trees",
 }
 #: the labels of the lines that say how a run has ended
-_OUTCOME = ("reason", "first error", "tracebacks", "own scores", "stored in")
+_OUTCOME = ("reason", "first error", "tracebacks", "site scores", "stored in")
 
 
 def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
@@ -52,16 +53,17 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
         )
         if run.needs_trust:
             lines.append(("known code", _earlier_trust(record, run)))
-    lines += [("trusted by", run.trusted_by), ("approved by", run.approved_by), ("reason", run.reason)]
+    lines += [("trusted by", run.trusted_by), ("approved by", run.approved_by)]
+    lines.append(("reason", display_reason(run.reason)))
     if run.began and record.error_log_of(run).exists():
         lines.append(("first error", first_error_in(record.error_log_of(run))))
         lines.append(("tracebacks", str(record.error_log_of(run))))
     # a sandbox keeps both places empty until the run writes them
     with suppress(OSError):
         if run.began and scores_file(record.folder, run.id).stat().st_size:
-            lines.append(("own scores", str(scores_file(record.folder, run.id))))
+            lines.append(("site scores", str(scores_file(record.folder, run.id))))
     if run.began and any(personal_model_folder(record.folder, run.id).glob("*")):
-        lines.append(("own model", str(personal_model_folder(record.folder, run.id))))
+        lines.append(("local model", str(personal_model_folder(record.folder, run.id))))
     model = _stored_model(record, run)
     if model is not None:
         is_in_use = is_model_in_use(record, run)
@@ -94,8 +96,8 @@ def _compare_sites(run: SiteRun, all_runs: Sequence[SiteRun]) -> str:
             continue
         if (use.is_open or other.use.is_open) and _share_data(run, other):
             return (
-                f"run {other.id} on the same data may have other sites, since those of an open run change. "
-                "The difference of two results can reveal a site"
+                f"run {other.id} on the same data may have other sites, because sites come and go in an "
+                "open run. Comparing the two results can reveal one site's contribution"
             )
     if use is None or use.other_sites is None:
         return ""
@@ -112,8 +114,8 @@ def _compare_sites(run: SiteRun, all_runs: Sequence[SiteRun]) -> str:
     changes = {"with": sites - differing[closest], "without": differing[closest] - sites}
     words = " and ".join(f"{word} {', '.join(sorted(names))}" for word, names in changes.items() if names)
     return (
-        f"unlike run {closest} on the same data, this run is {words}. "
-        "The difference of two results can reveal a site"
+        f"unlike run {closest} on the same data, this run is {words}. Comparing the two results can reveal "
+        "one site's contribution"
     )
 
 
@@ -123,7 +125,7 @@ def _earlier_failure(run: SiteRun, all_runs: Sequence[SiteRun]) -> str:
         if other.id != run.id and other.state == "failed" and _share_data(run, other):
             return (
                 f"run {other.id} on the same data may have finished without this site, which failed in it. "
-                "The difference of two results can reveal a site"
+                "Comparing the two results can reveal one site's contribution"
             )
     return ""
 
@@ -172,7 +174,7 @@ def site_table(record: SiteRecord, runs: Sequence[SiteRun], *, in_full: bool = F
 def line_table(lines: Sequence[Line]) -> list[str]:
     """Return a row for each event."""
     if not lines:
-        return ["the record is empty"]
+        return ["the audit log is empty"]
     rows = [
         [
             _format_time(each.time, 19),
@@ -202,9 +204,9 @@ def run_figures(run: SiteRun) -> list[str]:
 
 def _event_remark(line: Line) -> str:
     """Return the reason, the bytes and the epsilon of an event, as far as it has them."""
-    sent = "" if line.nbytes is None else f"{size(line.nbytes)} in all"
+    sent = "" if line.nbytes is None else f"{size(line.nbytes)} in total"
     spent = "" if line.epsilon is None else f"epsilon {line.epsilon:.3g}"
-    return ", ".join(filter(None, [line.reason, sent, spent]))
+    return ", ".join(filter(None, [display_reason(line.reason), sent, spent]))
 
 
 def _format_time(text: str, length: int = 16) -> str:

@@ -40,8 +40,8 @@ MAX_DEPTH = 100  # of nesting when encoding; when decoding, msgpack's parser ref
 INLINE_BYTES = 4096  # bytes up to this size travel in the header
 MAPPED_BYTES = 64 << 10  # smaller arrays are copied out of a file, so that a metric does not keep it open
 NO_PICKLE = (
-    "a pickled object was received, which could run code here. If every peer is trusted, "
-    "set allow_pickle: true in this actor's configuration; else the sender must send data"
+    "a pickled object was received, which could run code here. If every peer is trusted, set allow_pickle: "
+    "true in this actor's configuration. Otherwise, the sender must send plain data"
 )
 CHECKED_BYTES = 4096  # a header up to this size cannot announce enough to hurt
 

@@ -37,7 +37,7 @@ _OTHER_ARGUMENTS = re.compile(
     "inequivalent arg '(?P<argument>x-[^']+)' for queue '(?P<queue>q[.](?P<actor>[^.']+)[.][^']+)'"
 )
 _WANTED = "the broker requires a client certificate: add certfile and keyfile to the URL"
-_UNKNOWN_CA = "the broker does not know the authority that signed the URL's certfile"
+_UNKNOWN_CA = "the broker does not trust the CA that signed the URL's certfile"
 _HUNG_UP = {"ConnectionResetError", "BrokenPipeError", "SSLEOFError"}
 _INTERRUPTED = "this address has worked before, so the network is interrupted or the broker is down"
 _PLAIN = "this port does not use TLS: use amqp://, or the port for amqps:// (5671)"
@@ -55,7 +55,8 @@ _HOSTNAME_MISMATCH = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADD
 #: OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED -> advice
 _OUTSIDE_VALIDITY = {
     9: "Check the clock of this machine",
-    10: "The broker's operator must renew it or its authority, as by repeating 'roleml broker up --host'",
+    10: "The broker's operator must renew it or its CA certificate, for example by repeating 'roleml "
+    "broker up --host'",
 }
 
 

@@ -204,7 +204,7 @@ def test_a_late_site_gets_no_weights_until_its_owner_approves(study, capsys):
     study.shows(number, "2 not approved yet")
     assert not list(study.place.folder.glob("*st/**/model.npz"))
     assert main(["runs", str(approving.folder)]) == 0
-    assert "nothing of it runs here" in capsys.readouterr().out
+    assert "no part of it runs here" in capsys.readouterr().out
     page = confirmation_page(approving, approving.find("1"), "approve")
     assert "may then store its model here" in page
     approving.approve("1")
@@ -257,7 +257,7 @@ def test_an_owner_who_has_not_answered_until_the_end_is_asked_only_about_the_mod
 def test_a_site_stores_no_other_model_than_the_one_that_it_has_judged(study, forged):
     number = study.finish(study.begin(), **forged)
     study.join("late")
-    study.shows(number, "1 failed (predictor.json describes another model than that of the run)")
+    study.shows(number, "1 failed (predictor.json describes a different model from the run's)")
     assert study.models("late") == []
 
 
@@ -586,7 +586,7 @@ def test_the_hub_names_the_model_of_each_site_to_its_submitter_and_to_admins(stu
     assert models(place.bob) == {"east": [], "west": []}
     assert [user.overview().models_in_use for user in (place.alice, place.bob)] == [[2], []]
     lines = device_table(place.alice.overview().devices, details=True)
-    assert "    model        alice/wear of run 1; run 2 is offered: pending" in lines
+    assert "    model        alice/wear from run 1; update to run 2: pending" in lines
 
 
 def test_a_receipt_looks_at_no_other_site_and_stores_no_queue(study, place, monkeypatch):
@@ -722,8 +722,8 @@ def test_a_run_that_was_submitted_before_a_rollback_is_held_back_until_it_is_rel
     study.finish(number)
     place.restart()
     assert study.delivery(3) == (
-        "the model wear is held back: the model of run 1 was put into use after this run's submission; "
-        "'roleml deliver 3' puts it into use"
+        "the model wear is held back: the model of run 1 was put into use after this run's submission; to "
+        "deliver it anyway, run 'roleml deliver 3'"
     )
     assert in_use(place.alice) == 1
     place.carol.deliver_run(3)

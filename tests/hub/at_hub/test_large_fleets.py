@@ -80,11 +80,11 @@ def test_a_site_that_runs_leave_out_for_its_rule_or_for_an_approval_needs_attent
     def problems(user="alice", visible=(1,)):
         return group_by_problem(device_views(fleet, visible, 0.0, user))
 
-    other_rule = "is left out of runs, since its 'verify_keys' differs from the other sites"
+    other_rule = "is excluded from runs because its 'verify_keys' differs from the other sites"
     fleet = mixed_fleet(RULE, KEYS, RULE, RULE, {})
     ticket = fleet.submit()
     fleet.tell("pi4", verdicts={}, unapproved=[ticket.token])
-    assert problems() == {other_rule: ["pi2"], "run 1 waits for its owner's approval": ["pi4"]}
+    assert problems() == {other_rule: ["pi2"], "run 1 is waiting for its owner's approval": ["pi4"]}
     assert problems("bob", visible=()) == {other_rule: ["pi2"]}
     fleet.end(ticket, "stopped", "", 0.0)
     fleet.tell("pi2", works_for=["bob"])

@@ -116,7 +116,7 @@ def test_only_the_open_runs_of_a_user_count_for_the_limit(
 ) -> None:
     monkeypatch.setattr("roleml.hub.at_hub.role.MOST_OPEN", 1)
     assert [place.alice.submit(submission()), place.carol.submit(submission())] == [1, 2]
-    with pytest.raises(CommandError, match="you have 1 open runs already"):
+    with pytest.raises(CommandError, match="you have 1 unfinished runs already"):
         place.alice.submit(submission())
     assert place.alice.stop_run(1)
     assert place.alice.submit(submission()) == 3
@@ -311,7 +311,7 @@ def test_a_device_works_for_a_run_only_after_its_owner_has_approved_it(
 def test_the_submitters_notes_outlast_a_restart_and_reach_no_device(place: Place) -> None:
     said: list[str] = []
     notes = ShownNotes(lambda *lines: said.extend(lines))
-    notes.say("run 1 is a study")
+    notes.say("run 1 is a preliminary study")
     notes.say("warning: these sites will refuse", "south: it has a rule")
     place.alice.submit(submission())
     notes.send_to_hub(place.bob, 1)

@@ -230,9 +230,8 @@ def test_each_site_that_cannot_take_part_is_counted_with_its_reason():
     view = run_view(fleet, ticket, 0.0)
     assert progress_cells(view)[2] == "2 of 9 sites available"
     assert explain_state(view) == [
-        "open run: 2 of 9 sites available, 0 active; offline: 1; paused: 1; refused the run: 1; "
-        "no approval by the owner: 1; failed: 1; RoleML older than 1.1.0: 1; "
-        "ended by the site's 'max_seconds': 1",
+        "fleet: 2 of 9 sites available, 0 active; offline: 1; paused: 1; refused the run: 1; no approval "
+        "by the owner: 1; failed: 1; RoleML older than 1.1.0: 1; ended by the site's 'max_seconds': 1",
         "pi3: it has no data named 'readings'",
         f"pi5: {TIME_IS_UP} after 1 day",
         "pi6: its process died",
@@ -241,7 +240,7 @@ def test_each_site_that_cannot_take_part_is_counted_with_its_reason():
     fleet.end(ticket, "finished", "", 0.0)
     ended = run_view(fleet, from_mapping(Ticket, asdict(ticket)), 0.0)
     assert (ended.fleet, ended.caveats, ended.warnings) == (view.fleet, [], [])
-    assert progress_cells(ended)[2] == "9 sites"
+    assert progress_cells(ended)[2] == "fleet of 9"
 
 
 def test_a_run_pauses_while_too_few_are_online_and_ends_only_if_too_few_can_ever_take_part():
@@ -249,7 +248,7 @@ def test_a_run_pauses_while_too_few_are_online_and_ends_only_if_too_few_can_ever
     ticket = fleet.submit()
     fleet.leave("pi1", "pi2")
     line = explain_state(run_view(fleet, ticket, 0.0))[0]
-    assert line == "running: it pauses, since it needs 2 sites, and has 1"
+    assert line == "running: paused because it needs 2 sites and has 1"
     fleet.accept("pi1")
     assert run_view(fleet, ticket, 0.0).reason == ""
     for name in ("pi1", "pi3"):
@@ -417,7 +416,7 @@ def test_status_and_page_stay_short_with_a_thousand_sites():
     overview = Overview("alice", [run_view(fleet, ticket, 0.0)], device_views(fleet, [1], 0.0))
     lines = status_lines(overview)
     assert [line.split()[:2] for line in lines[1:4]] == [["2", "busy"], ["398", "free"], ["600", "offline"]]
-    assert "    open run: 300 of 1000 sites available, 2 active; offline: 600; refused the run: 100" in lines
+    assert "    fleet: 300 of 1000 sites available, 2 active; offline: 600; refused the run: 100" in lines
     assert len(lines) < 20
     assert max(map(len, lines)) < 140
     page = overview_page(overview)
@@ -438,8 +437,8 @@ def test_watching_explains_a_pause_but_not_each_site_that_leaves(monkeypatch):
     said = []
     watch(Client(), 1, lambda *lines: said.append(lines[1]))
     assert said == [
-        "open run: 5 of 6 sites available, 0 active; offline: 1",
-        "running: it pauses, since it needs 2 sites, and has 1",
+        "fleet: 5 of 6 sites available, 0 active; offline: 1",
+        "running: paused because it needs 2 sites and has 1",
     ]
 
 
@@ -454,13 +453,17 @@ def test_a_queued_run_lacks_sites_only_if_those_that_have_yet_to_answer_are_too_
 def test_a_failing_site_is_not_said_to_have_been_in_every_round():
     fleet = Fleet(3)
     view = replace(run_view(fleet, fleet.submit(), 0.0), failures={"pi2": "no column"})
-    assert "pi2 failed whenever drawn: no column" in explain_state(view)
+    assert "pi2 failed whenever it was selected: no column" in explain_state(view)
 
 
 @pytest.mark.parametrize(
     ("states", "delivery", "expected"),
     [
-        (["running", "finished"], "stored on 0 of 3 sites", "the model is ready, and the sites now fetch it"),
+        (
+            ["running", "finished"],
+            "stored on 0 of 3 sites",
+            "the model is ready, and the sites are downloading it",
+        ),
         (["finished"], "stored on 3 of 3 sites", "stored on 3 of 3 sites"),
         (
             ["running", "finished"],

@@ -49,13 +49,13 @@ def order(site, *, rests):
 @pytest.mark.parametrize(
     ("updates", "rules", "smallest_sum"),
     [
-        ([], {}, "none, so the hub sees each answer of this site"),
-        ("secure-sum", {}, "the smallest has 2 sites"),
-        ([{"secure-sum": {"threshold": 3}}], {}, "the smallest has 3 sites"),
+        ([], {}, "no secure aggregation, so the hub sees each of this site's updates"),
+        ("secure-sum", {}, "each secure sum combines at least 2 sites"),
+        ([{"secure-sum": {"threshold": 3}}], {}, "each secure sum combines at least 3 sites"),
         (
             "secure-sum",
             {"requires": [{"secure-sum": {"sites": 4, "threshold": 3}}]},
-            "the smallest has 3 sites",
+            "each secure sum combines at least 3 sites",
         ),
     ],
 )
@@ -64,7 +64,7 @@ def test_the_owner_reads_that_a_run_is_open_and_its_smallest_sum(capsys, updates
     assert site.offer(open_run(updates=updates), "north south") is None
     main(["runs", "north"])
     shown = re.sub(" +", " ", capsys.readouterr().out)
-    assert "other sites the run is open: any invited site may join, also later" in shown
+    assert "other sites the run is open to any invited site, even one that joins later" in shown
     assert f"sums {smallest_sum}\n" in shown
 
 

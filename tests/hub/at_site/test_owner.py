@@ -102,8 +102,8 @@ def test_the_owner_reads_model_rounds_sites_and_purpose(capsys: pytest.CaptureFi
     shown = re.sub(" +", " ", capsys.readouterr().out)
     for line in (
         'purpose "<i>Sepsis\\x1b[2J rounds 1" (the submitter\'s words)',
-        "submitter alice (on the hub's word)",
-        "model mlp\n rounds 777 (on the hub's word)\n other sites south, west (on the hub's word)",
+        "submitter alice (according to the hub)",
+        "model mlp\n rounds 777 (according to the hub)\n other sites south, west (according to the hub)",
         "model trees\n rounds 12",
     ):
         assert line in shown
@@ -127,7 +127,7 @@ def test_code_runs_only_after_both_trust_and_approval_and_only_that_code(approve
     assert not site.begins("1")
     with serving(OwnerPageServer(site.record)) as pages:
         page = ask(pages, "runs/1/code")[2].decode()
-        assert "all rights of this site" in page
+        assert "full permissions of this site" in page
         assert "   3  def read(path):  # &lt;b&gt;\\u202e" in page
         action = "runs/1/" + unescape(re.search('action="(trust.*?)"', page)[1])
         ask(pages, action)
@@ -180,14 +180,14 @@ def test_a_trial_shows_its_outcome_only_to_the_owner(capsys: pytest.CaptureFixtu
     site.offer(statistics(columns=["age"]))
     assert main(["runs", "north", "--trust", site.record.find("1").use.code_digest]) == 0
     before = site.check_in(), site.record.file.read_bytes()
-    for number, result in (("1", "has trained on one batch, loss"), ("2", "has read the columns age")):
+    for number, result in (("1", "trained on one batch, loss"), ("2", "read the columns age")):
         assert main(["runs", "north", "--try", number]) == 0
         assert result in capsys.readouterr().out
     with Path("north.csv").open("a") as file:
         file.write("\nzq,zqbroken,1,flu,none,no")
     with serving(OwnerPageServer(site.record)) as pages:
         page = unescape(ask(pages, "runs/1/try", "POST")[2].decode())
-    for text in ("has failed", 'north/submitted/1/code/owners_reader.py", line 5', "zqbroken"):
+    for text in ("trial of run 1 failed", 'north/submitted/1/code/owners_reader.py", line 5', "zqbroken"):
         assert text in page
     assert (site.check_in(), site.record.file.read_bytes()) == before
 
@@ -211,7 +211,7 @@ def test_a_script_and_a_survey_can_be_tried(capsys: pytest.CaptureFixture[str]) 
     site = Site(approve=True, trusts={"alice": public_key(Path("keys"), "alice")})
     site.offer(network_run(model=None, script="train.py", updates=None, batch_size=7), signed=True)
     assert main(["runs", "north", "--try", "1"]) == 0
-    assert "has made one pass of the script's loop, rows 7" in capsys.readouterr().out
+    assert "made one pass of the script's loop, rows 7" in capsys.readouterr().out
 
     options = network_run(reader="owners_reader.read", schema=None, classes=["no", "yes"])
     draft = Draft(Path("study.yaml"), options, key_file=Path("keys/alice.key")).with_fleet({})
@@ -266,7 +266,9 @@ def test_the_suggested_commands_work_for_a_folder_with_a_space(capsys: pytest.Ca
     site.offer(trees(rounds=12), "north south west")
     Path("north").rename("Jane's site")
     main(["runs", "Jane's site"])
-    commands = dict(re.findall(r"(try|yes|no): +roleml (.*)", "".join(capsys.readouterr())))
-    assert all("Jane's site" in split_command(commands[answer]) for answer in ("try", "yes", "no"))
-    assert main(split_command(commands["yes"])) == 0
+    commands = dict(re.findall(r"(dry run|approve|decline): +roleml (.*)", "".join(capsys.readouterr())))
+    assert all(
+        "Jane's site" in split_command(commands[answer]) for answer in ("dry run", "approve", "decline")
+    )
+    assert main(split_command(commands["approve"])) == 0
     assert SiteRecord(Path("Jane's site")).find("1").state != "waiting"

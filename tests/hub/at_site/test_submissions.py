@@ -71,7 +71,7 @@ def test_only_a_site_may_lack_weights_and_only_those_of_the_server(sent: Submiss
     received = Submission.unpack(sent.for_sites().pack(), at_site=True)
     assert (list(received.weights), received.digest) == ([OF_ALL], sent.digest)
     for weights, at_site in ((received.weights, False), ({}, True), (sent.weights | {OF_SERVER: b""}, True)):
-        with pytest.raises(ValueError, match="the weights are not those"):
+        with pytest.raises(ValueError, match="the weights differ from the submitted ones"):
             Submission.unpack(replace(sent, weights=weights).pack(), at_site=at_site)
 
 

@@ -177,7 +177,11 @@ def test_each_run_gets_its_own_draw_seed_and_nothing_else_changes(study):
     [
         ({"deliver_as": "wear"}, {}, "draws the same sites, so others may never train; add 'draw_seed: -1'"),
         ({"deliver_as": "wear", "open": False}, {}, "add 'open: true' and 'draw_seed: -1' to 'fleet'"),
-        ({"deliver_as": "wear", "draw_seed": 7}, {}, "'draw_seed: 7' in 'fleet' repeats this run's draws"),
+        (
+            {"deliver_as": "wear", "draw_seed": 7},
+            {},
+            "to select the same sites again, set 'draw_seed: 7' in 'fleet'",
+        ),
         ({"deliver_as": "wear", "open": False}, {"per_round": None}, None),
         ({"deliver_as": "wear"}, {"seed": -1}, None),
         ({}, {}, None),

@@ -52,7 +52,7 @@ def test_the_owner_reads_what_a_waiting_run_does(
     out, err = capsys.readouterr()
     for word in ("alice", "waiting", "sends counts", "patients", "age", "secure-sum", "2.75"):
         assert word in out
-    assert "yes: roleml runs roleml-north --approve 3" in err
+    assert "approve: roleml runs roleml-north --approve 3" in err
 
 
 def test_an_approved_run_is_recorded_from_the_question_to_its_end(
@@ -140,7 +140,7 @@ def test_another_run_under_a_known_number_has_its_own_id(
     device.end_others([], [other.digest])
     assert [(each.id, each.state) for each in device.runs()] == [("3", "withdrawn"), ("3.2", "waiting")]
     assert [main(["runs", "--approve", each]) for each in ("3", "9", "3.2")] == [2, 2, 0]
-    assert "run 3 does not wait for an approval; its state is: withdrawn" in capsys.readouterr().err
+    assert "run 3 is not waiting for approval; its state is: withdrawn" in capsys.readouterr().err
 
 
 def test_a_no_is_final_and_the_submitter_gets_its_reason(device: SiteRecord) -> None:
@@ -176,8 +176,8 @@ def test_the_owner_gets_the_configuration_and_only_code_that_may_run(device: Sit
     [
         ("stop 3 --device --name alice", "--device works without the hub"),
         ("stop 3 --name alice --reason x", "--reason is for the owner of a site"),
-        ("stop 3 --device elsewhere", "elsewhere has no record of a site"),
-        ("stop 3 --device", "there are several records; name one of roleml-north, roleml-south"),
+        ("stop 3 --device elsewhere", "elsewhere has no site's audit log"),
+        ("stop 3 --device", "there are several audit logs; name one of roleml-north, roleml-south"),
         ("stop 8 --device roleml-north", "has no run 8"),
         ("runs --approve 3 --name alice", "--approve is for the folder of a site"),
     ],

@@ -9,7 +9,8 @@ import pytest
 from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.views import device_views, run_view
-from roleml.hub.common.messages import HUB, Activity, CheckIn, DeviceView, Overview, RunView
+from roleml.hub.common.messages import HUB, Activity, CheckIn, DeviceView, FleetCounts, Overview, RunView
+from roleml.hub.common.site_use import Use
 from roleml.hub.common.status_text import (
     device_table,
     explain_state,
@@ -40,7 +41,7 @@ def test_the_table_of_runs_has_remarks_below_their_rows() -> None:
         "7   alice  study  running  round 2/6  val_accuracy 0.9123  1 of 2 sites  1:05",
         "    waiting for south (offline)",
         "12  bob    x      queued",
-        "    queued: other runs come first",
+        "    queued: waiting for earlier runs",
     ]
     assert run_table([]) == ["no runs; 'roleml submit FILE' queues one"]
 
@@ -60,7 +61,7 @@ def test_devices_with_one_reason_share_a_line_of_at_most_eight_names() -> None:
     stopped = replace(RUN, state="stopped", reason="by bob", refusals=refusals)
     lines = ["stopped by bob", "a, b, c, d, e, f, g, h and 2 more: no", "k: never"]
     assert state_and_refusals(stopped) == lines
-    assert explain_state(stopped) == [*lines, "not yet ended on south (offline)"]
+    assert explain_state(stopped) == [*lines, "still stopping on south (offline)"]
 
 
 def running(server: Activity, north: Activity, paused: str = "") -> tuple[Schedule, Ticket]:
@@ -142,4 +143,50 @@ def test_a_device_names_only_the_runs_that_the_user_may_see() -> None:
 def test_the_table_of_sites_says_whose_consent_a_new_key_lacks() -> None:
     sites = [DeviceView(name, "free", unaccepted_keys=["west"]) for name in ("north", "south")]
     lines = device_table([*sites, DeviceView("west", "free")])
-    assert lines[-1] == "new keys (west) wait for the consent of north, south"
+    assert lines[-1] == "new keys (west) are waiting for consent from north, south"
+
+
+@pytest.mark.parametrize(
+    ("stored", "shown"),
+    [
+        ("it waits for the approval of north, south", "waiting for approval from north, south"),
+        ("it needs 1 site, and 0 can take part", "no site can take part"),
+        ("it needs 1,000 sites, and 10 can take part", "it needs 1,000 sites, but only 10 can take part"),
+        (
+            "it has not started within 60 s, since other runs come first",
+            "it did not start within 60 s while waiting for earlier runs",
+        ),
+        ("a reason of a later release", "a reason of a later release"),
+    ],
+)
+def test_a_stored_reason_is_reworded_for_display(stored: str, shown: str) -> None:
+    assert state_and_refusals(replace(QUEUED, reason=stored)) == [f"queued: {shown}"]
+
+
+def test_an_ended_open_run_shows_no_outdated_or_misleading_counts() -> None:
+    ended = RunView(
+        2,
+        "alice",
+        "nightly",
+        "finished",
+        fleet=FleetCounts(available=4),
+        failures={"pi4": "no column"},
+        delivery="the model wear is stored on 3 of 4 sites; 1 pending; the hub no longer offers it",
+    )
+    assert explain_state(ended) == [
+        "pi4 failed whenever it was selected: no column",
+        "the hub no longer offers this version of the model wear",
+    ]
+    assert explain_state(replace(ended, fleet=FleetCounts(3, absent={"offline": 1}), failures={}))[0] == (
+        "fleet at the end: 3 of 4 sites available; offline: 1"
+    )
+
+
+def test_an_owner_reads_the_stored_protections_in_the_terms_of_the_field() -> None:
+    stored = ["noise that this device adds for each record (epsilon 2)", "min_count 5", "sandbox"]
+    assert dict(Use(protection=stored).lines())["protection"] == (
+        "record-level DP, with noise added by this site (epsilon 2); "
+        "at least 5 rows per class, category or batch (min_count)"
+    )
+    at_hub = Use(protection=["noise that the hub adds for the whole site"])
+    assert dict(at_hub.lines())["protection"] == "client-level DP, with noise added by the hub"

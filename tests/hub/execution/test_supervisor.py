@@ -378,8 +378,8 @@ def test_a_reused_number_never_leads_to_the_files_of_another_submission(
         assert name in (machine.folder / "submitted" / run_id / "config.yaml").read_text()
     reopened = SiteRecord(machine.folder)
     details = dict(run_details(reopened, reopened.find("1.2")))
-    assert Path(details["own model"], "model.npz").read_text() == "stroke"
-    assert [Path(details[label]).read_text() for label in ("own scores", "tracebacks")] == ["stroke"] * 2
+    assert Path(details["local model"], "model.npz").read_text() == "stroke"
+    assert [Path(details[label]).read_text() for label in ("site scores", "tracebacks")] == ["stroke"] * 2
 
 
 def test_a_record_that_cannot_be_written_uses_up_no_ids(machine: Machine) -> None:

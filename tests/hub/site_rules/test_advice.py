@@ -107,7 +107,7 @@ def test_a_handwritten_training_learns_where_its_steps_belong(sites, rules):
 
 
 @pytest.mark.parametrize(
-    ("name", "revealed"), [("gossip", "neighbours"), ("local", "own scores"), ("async", "its answers")]
+    ("name", "revealed"), [("gossip", "neighbours"), ("local", "individual scores"), ("async", "its answers")]
 )
 def test_an_architecture_without_sums_runs_if_owners_give_up_the_named_rules(
     sites, monkeypatch, name, revealed
@@ -135,7 +135,7 @@ def test_a_hierarchy_that_lacks_sites_says_so_before_its_study(sites, smaller):
     preparation.check()
     with pytest.raises(MsgConnectionError, match="the study cannot begin"):
         preparation.complete(Mock(overview=lambda: hub, get_refusal=lambda _: "", submit=lambda _: None))
-    assert said[-2] == "the training needs 4 sites, and can have 3"
+    assert said[-2] == "the training run needs 4 sites, but can have only 3"
     assert said[-1].endswith("submit it with fewer 'aggregators' or 'architecture: server'")
     submission = read_submission(write(file, network_run(architecture=smaller)))
     assert submission.study.fleet.at_least <= len(NAMES)

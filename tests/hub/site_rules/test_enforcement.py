@@ -118,8 +118,8 @@ def test_signing_keys_bring_a_min_count_that_the_file_can_turn_off(rules: Any, l
 
 def test_a_device_with_a_budget_names_its_ledger_at_the_start() -> None:
     assert list(describe_rules(site(epsilon=8, columns=["age"]))) == [
-        "its rules are columns, epsilon",
-        f"it counts the spent epsilon in {Path(LEDGER).absolute()}; never delete that file",
+        "this site's rules: columns, epsilon",
+        f"this site tracks its spent epsilon in {Path(LEDGER).absolute()}; never delete that file",
     ]
 
 
@@ -147,10 +147,10 @@ def test_a_run_may_ask_for_max_seconds_and_no_more(asked: float | None, reason: 
         (33, run(role(part="train")), "needs batches of 33 rows"),
         (33, run(role("statistics-client", constructor="columns")), ""),
         (5, run(hub=study()), ""),
-        (6, run(hub=study()), "is 6, and that of the run is 5; write 'min_count: 6'"),
-        (5, run(hub=study(min_count=4)), "that of the run is 4"),
-        (5, run(hub=study(min_count="9")), "that of the run is 9"),
-        (5, run(study(min_count=4)), "that of the run is 4"),
+        (6, run(hub=study()), "is 6, but the run's is 5; write 'min_count: 6'"),
+        (5, run(hub=study(min_count=4)), "the run's is 4"),
+        (5, run(hub=study(min_count="9")), "the run's is 9"),
+        (5, run(study(min_count=4)), "the run's is 4"),
         (6, run(hub={"class": "tree-server", "options": {"trees": {"min_count": 6}}}), ""),
         (6, run(hub={"class": "tree-server"}), "write 'model_args: {min_count: 6}'"),
     ],
@@ -524,4 +524,4 @@ def test_the_owner_reads_how_many_rows_a_round_uses(tmp_path: Path, study: Any, 
     (tmp_path / "study.yaml").write_text(json.dumps(study))
     settings = DeviceSettings(name="north", data={"patients": str(tmp_path / "north.csv")})
     use = use_of(settings, Assignment(1, "alice", "token"), read_submission(tmp_path / "study.yaml"))
-    assert dict(use.lines())["each round"].removesuffix(" (on the hub's word)") == expected
+    assert dict(use.lines())["each round"].removesuffix(" (according to the hub)") == expected

@@ -353,7 +353,7 @@ def test_the_calling_script_never_travels(sites: Sites, start: Any) -> None:
 def test_weights_are_covered_by_the_signature_and_named_without_paths(sites: Sites, trained: Any) -> None:
     submission = draft_of(start_from=trained).submission()
     assert Submission.unpack(submission.pack()).weights == submission.weights
-    with pytest.raises(ValueError, match="the weights are not those"):
+    with pytest.raises(ValueError, match="the weights differ from the submitted ones"):
         Submission.unpack(replace(submission, weights=dict.fromkeys(submission.weights, b"other")).pack())
     with pytest.raises(ValueError, match="outside of its folder"):
         Submission.unpack(Submission.of(submission.study, weights={"../model.npz": b""}).pack())

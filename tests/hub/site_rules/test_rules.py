@@ -123,7 +123,7 @@ def test_a_submission_warns_that_it_has_no_stacks(sites):
     (sites.folder / "study.yaml").write_text(yaml.safe_dump(network_run(stack=4)))
     said = []
     Preparation(Draft.read(sites.folder / "study.yaml", None, {}, {}), ShownNotes(said.append)).check()
-    assert "only a simulation uses 'stack'" in said[0]
+    assert "so this run ignores 'stack'" in said[0]
 
 
 def judged(sites: Sites, study: Any, rules: Any, judge: Any = refusal_reason) -> Any:
@@ -150,7 +150,7 @@ WITHOUT_SCHEMA["roles"]["client."]["trainer"]["options"] = {
         (
             statistics(),
             {"min_count": 10},
-            "'min_count' is 10, and that of the run is 5; write 'min_count: 10'",
+            "'min_count' is 10, but the run's is 5; write 'min_count: 10'",
         ),
         (statistics(min_count=10), {"min_count": 10}, ""),
         (network_run(), {"min_count": 40}, "'min_count' needs batches of 40 rows"),
@@ -249,7 +249,7 @@ def test_the_owner_reads_whether_the_rounds_are_a_limit(sites: Sites, rounds: An
 def test_the_record_keeps_the_released_phrase_for_noise_and_the_owner_reads_site(sites: Sites) -> None:
     use = judged(sites, noisy(epsilon=2), {}, use_of)
     assert "this device adds" in use.protection[0]  # stored approvals are compared with it
-    assert "this site adds" in dict(use.lines())["protection"]
+    assert "noise added by this site" in dict(use.lines())["protection"]
 
 
 def result_of(sites: Sites, study: Any, rules: Any) -> Any:
@@ -389,7 +389,7 @@ def test_a_role_without_the_rule_is_refused_at_once_and_again_in_its_process(sit
 def test_a_device_says_at_its_start_what_holds() -> None:
     assert "can read every value" in next(describe_rules(DeviceSettings(max_seconds=5)))
     assert list(describe_rules(DeviceSettings(environment={"ROLEML_KEYS": "keys"}, approve=True))) == [
-        "its rules are min_count 5, approve"
+        "this site's rules: min_count 5, approve"
     ]
 
 

@@ -61,7 +61,7 @@ def test_the_owner_sees_the_current_state_and_is_asked_again_without_the_sandbox
         return record.verdict(Assignment(1, "alice", "token"), submission, use, asks=True)
 
     offer()
-    assert "Trust this code with all rights" in code_page(record, record.find("1"))
+    assert "Trust this code with all permissions" in code_page(record, record.find("1"))
     offer(SANDBOX)
     assert "Trust this code in the sandbox" in code_page(record, record.find("1"))
     lines = dict(record.find("1").use.lines())
@@ -69,5 +69,5 @@ def test_the_owner_sees_the_current_state_and_is_asked_again_without_the_sandbox
     record.trust("d")
     record.approve("1")
     assert [offer(SANDBOX), offer()] == ["", None]
-    with pytest.raises(CommandError, match="not trusted, and that would get all rights of this site"):
+    with pytest.raises(CommandError, match="not trusted, and that would get all of this site's permissions"):
         record.approve("1")

@@ -43,13 +43,16 @@ def test_each_model_name_has_its_history_with_the_scores_and_the_model_in_use() 
     assert rows[1] == ["10", "held", "back:", "it", "is", "&lt;worse&gt;", "1"]
     assert rows[-1] == ["2", "in", "use", "1", "0.2"]
     assert re.findall(r'href="runs/(\d+)/', folded) == ["3", "1"]
-    assert "<dt>model</dt><dd>alice/wear of run 2</dd>" in page
+    assert "<dt>model</dt><dd>alice/wear from run 2</dd>" in page
     assert "Needs attention" not in page
 
 
 def test_an_empty_hub_says_how_to_begin() -> None:
     page = overview_page(Overview("alice"))
-    assert re.findall(r"None[^<]*", page) == ["None: roleml submit FILE", "None yet: roleml join"]
+    assert re.findall(r"None[^<]*", page) == [
+        "None. Start one with: roleml submit FILE",
+        "None yet. Add one with: roleml join",
+    ]
     assert "Ended runs" not in page
 
 

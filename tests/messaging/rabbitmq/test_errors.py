@@ -20,12 +20,12 @@ URL = BrokerURL.parse("amqps://alice:hidden@host/app")
     ("error", "advice"),
     [
         (ssl.SSLError(1, "[SSL: TLSV13_ALERT_CERTIFICATE_REQUIRED] certificate required"), "add certfile"),
-        (ssl.SSLError(1, "tlsv1 alert unknown ca"), "does not know the authority"),
+        (ssl.SSLError(1, "tlsv1 alert unknown ca"), "does not trust the CA"),
         (ssl.SSLError(1, "sslv3 alert certificate expired"), "certfile has expired"),
         (ssl.SSLError(1, "[SSL: RECORD_LAYER_FAILURE]"), "does not use TLS"),
         (
             ConnectionResetError(104, "Connection reset by peer"),
-            "perhaps the broker does not know the authority that signed the URL's certfile, or",
+            "perhaps the broker does not trust the CA that signed the URL's certfile, or",
         ),
         (TimeoutError("timed out"), "check that the broker is running there"),
         (pika.exceptions.ProbableAccessDeniedError(), "vhost 'app' does not exist"),
@@ -48,7 +48,7 @@ def test_a_broker_that_refuses_a_certificate_is_distinguished_from_one_without_t
     )
     error = pika.exceptions.AMQPConnectionError(pika.exceptions.IncompatibleProtocolError(lost))
     said = explain(BrokerURL.parse("amqps://alice@localhost/?certfile=a.pem&keyfile=a.key"), error)
-    assert "does not know the authority that signed the URL's certfile" in said
+    assert "does not trust the CA that signed the URL's certfile" in said
     plain = explain(BrokerURL.parse("amqp://alice:x@localhost/"), error)
     assert "try amqps://" in plain
 

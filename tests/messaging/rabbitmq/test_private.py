@@ -83,7 +83,7 @@ def test_a_broker_starts_once_and_its_port_mapper_stops_last(
     assert (up(), up("--shell"), children.run.call_count) == (0, 0, 2)
     out, error = capsys.readouterr()
     assert out.endswith("@127.0.0.1:7000'\n")
-    told = "RabbitMQ is running already, and ROLEML_BROKER says where\n"
+    told = "RabbitMQ is already running, and ROLEML_BROKER now holds its URL\n"
     told += "stop it:    roleml broker down --folder b\n"
     assert (error, [key for key in settings_of("node1") if key.startswith(("cluster", "manage"))]) == (
         told,

@@ -182,15 +182,15 @@ class ManagementAPI:
                     has_refused_certificate = True
                     reason = f"its certificate is refused: {reason.verify_message.rstrip('.')}"
             except (ValueError, http.client.InvalidURL):  # its text may have the password of a proxy
-                reason = "this URL, or that of the proxy in http_proxy or https_proxy, is not valid"
+                reason = "this URL, or the proxy's URL in http_proxy or https_proxy, is not valid"
             except http.client.HTTPException:
                 reason = "the answer is not complete HTTP; this may be the port for AMQP or TLS"
             errors.append(f"cannot reach {'the management API' if self._hides_host else target}: {reason}")
             self._bases.append(self._bases.pop(0))
         if has_refused_certificate:
             raise MsgConnectionError(
-                f"{'. '.join(errors)}; name its authority in the broker URL, as in ?cafile=ca.pem, and check "
-                "that the certificate is for this host and has not expired"
+                f"{'. '.join(errors)}; name its CA certificate in the broker URL, as in ?cafile=ca.pem, and "
+                "check that the certificate is for this host and has not expired"
             )
         tls = " with TLS (management.ssl.* in rabbitmq.conf)" if str(self).startswith("https:") else ""
         raise MsgConnectionError(

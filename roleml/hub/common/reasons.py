@@ -1,0 +1,40 @@
+"""The displayed form of the reasons that hubs and sites store and exchange.
+
+Queues, audit logs and JSON output have a reason in its original words, which every release knows.
+"""
+
+from __future__ import annotations
+
+import re
+
+#: patterns of stored reasons, each with its replacement
+_REWORDINGS = {
+    # why a run waits
+    r"the sites are (being asked|checking it)": "waiting for the sites to accept it",
+    r"it waits for the approval of ": "waiting for approval from ",
+    r"other runs come first": "waiting for earlier runs",
+    r"it pauses, since it needs (.+?), and has (\d+)": r"paused because it needs \1 and has \2",
+    # why it ended
+    r"it needs \S+ sites?, and 0 can take part": "no site can take part",
+    r"(it needs \S+ sites?), and (\d+ can take part)": r"\1, but only \2",
+    r"its server has failed": "its server failed",
+    r"the hub does not run its server": "the hub refused to run its server",
+    r"it has reached its limit of ": "it reached its time limit of ",
+    r"it has not started within ": "it did not start within ",
+    r", since (?=waiting for )": " while ",
+    # why a site refused it
+    r"its rule 'approve': its owner has said no": "its owner declined the run",
+    r"its owner has stopped the run": "its owner stopped the run",
+    r"its rule 'requires' needs the step secure-sum": "the site rule 'requires' demands secure aggregation",
+    # The counts of a withdrawn model are no longer updated.
+    r"the model (\S+) is stored on .*; the hub no longer offers it": (
+        r"the hub no longer offers this version of the model \1"
+    ),
+}
+
+
+def display_reason(text: str) -> str:
+    """Return a stored or received reason as a reader sees it."""
+    for pattern, replacement in _REWORDINGS.items():
+        text = re.sub(pattern, replacement, text)
+    return text
