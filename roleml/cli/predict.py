@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 DESCRIPTION = """\
 Predict with the model of a finished run, as in 'roleml predict last new.csv'. New samples are prepared
 as in training, and need no labels. The output is CSV, with a line for each row or image. No code runs
-that only the run's folder names, so a model of your own needs --model again, or at a site --trust-code."""
+that only the run's folder names, so a custom model needs --model again, or at a site --trust-code."""
 
 EXIT_CODES = "exit codes: 0 success; 2 usage error, or the run or the samples cannot be read"
 
@@ -61,7 +61,7 @@ def register(commands: Any) -> None:
     )
     parser.set_defaults(run=run)
     parser.later = lambda own: add_flags(
-        own.add_argument_group("options that replace those of the run"), _options()
+        own.add_argument_group("options that override the run's"), _options()
     )
 
 
@@ -115,12 +115,13 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
         if error.option == "model" and (newest_model_in(folder) / TRUSTED_CODE).is_dir():
             advice = "if your own site has stored this model, add --trust-code"
         raise CommandError(
-            f"the run needs the code {printable(error.name)}, which RoleML does not run unasked; {advice}"
+            f"the run needs the code {printable(error.name)}, which RoleML does not run without your "
+            f"consent; {advice}"
         ) from error
     except (OSError, ValueError, TypeError, ImportError, AttributeError, RuntimeError) as error:
         raise CommandError(missing_extra(error) or str(error), of=error) from error
     if arguments.folder == LAST:  # a training that was refused leaves no run, so this may be an earlier one
-        print(f"the model is that of {folder}", file=sys.stderr)
+        print(f"using the model from {folder}", file=sys.stderr)
 
 
 def _options() -> Any:
@@ -201,5 +202,5 @@ def _images(path: Path) -> list[Path]:
     if not (images := list(filter(is_image, files))):
         raise CommandError(f"there are no images in {path}")
     if others := [file for file in files if not is_image(file)]:
-        print(printable(f"left out, as Pillow cannot read them: {some(others, 3)}"), file=sys.stderr)
+        print(printable(f"skipped, as Pillow cannot read them: {some(others, 3)}"), file=sys.stderr)
     return images

@@ -213,7 +213,10 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
             with suppress(OSError):  # such as the full disk that has ended the run
                 write_report(front_end.shown_folder)
             return code
-        if front_end.shown_folder is not None:
+        # Scripts read the report's path from stderr. On a terminal, the summary below already shows it.
+        has_summary = experiment.short is not None and not arguments.json
+        is_repeated = has_summary and sys.stdout.isatty() and sys.stderr.isatty()
+        if front_end.shown_folder is not None and not is_repeated:
             print(front_end.shown_folder / PAGE, file=sys.stderr)
         if arguments.json:
             print(outcome.to_json())

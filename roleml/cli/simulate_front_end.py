@@ -34,7 +34,9 @@ class CommandFrontEnd(FrontEnd[Summaries]):
         if experiment.short is not None:
             from roleml.federated.trees_and_statistics import overview_of  # needs NumPy
 
-            return overview_of(validate(experiment, output), output)
+            overview = overview_of(validate(experiment, output), output)
+            overview.verbose = self._arguments.verbose
+            return overview
         experiment = require_valid(experiment.with_resumed_run(output))
         if not self.quiet:
             for line in first_lines(experiment):

@@ -46,7 +46,7 @@ def _add_options(parser: Any) -> None:
     add_recording(groups[HelpGroup.OUTPUT])
     add = groups[HelpGroup.OUTPUT].add_argument
     add("--json", action="store_true", help="print the outcome as one line of JSON at the end")
-    add("-v", "--verbose", action="store_true", help="show the logs of the actors, and the output of scripts")
+    add("-v", "--verbose", action="store_true", help="show the actors' logs, scripts' output, and more hints")
 
 
 def run(arguments: argparse.Namespace) -> int:

@@ -311,7 +311,7 @@ def check_simulated(section: Mapping[str, Any], marks: Marks | None, problems: P
             key = "stack" if section.get("stack") else "batch"
             problems.add(
                 ("experiment", key),
-                "models that are trained together have no processor time of their own, which 'speed' of "
+                "models that are trained together have no CPU time of their own, which 'speed' of "
                 f"devices needs; remove {key!r}, or use 'seconds' instead of 'speed'",
             )
             return

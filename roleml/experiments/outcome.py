@@ -103,7 +103,7 @@ class Outcome:
         if (nbytes) is None:
             learning = ""
         else:
-            learning = f"{size(nbytes)} sent for the learning, "
+            learning = f"{size(nbytes)} sent for training, "
         lines = [
             f"{self.roles} roles on {self.actors} actors, {self.took}, {learning}"
             f"{self.bytes_sent / 1e6:.1f} MB in {self.messages_sent} messages through the broker"

@@ -51,8 +51,8 @@ def read_trace(path: str | os.PathLike[str]) -> Trace:
     if trace.lines_of_totals:
         warn_once(
             logger,
-            f"{os.path.abspath(path)} has totals, first in line {trace.lines_of_totals[0]}, which are left "
-            "out; if that row is a device, give it another name",
+            f"{os.path.abspath(path)} has totals, first in line {trace.lines_of_totals[0]}, which are "
+            "ignored; if that row is a device, give it another name",
         )
     return trace
 

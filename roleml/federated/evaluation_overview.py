@@ -29,8 +29,8 @@ class EvaluationOverview(Overview):
         """Yield the summary lines before the test: the data, the model's run, notes and warnings."""
         data = self.plan.data
         assert data is not None
-        yield "data", f"{data.size('all'):,} {data.source.noun} of {counted(self.plan.clients, 'client')}"
-        yield "model", f"that of {relative_path(str(self.plan.options.start_from))}, which is not trained"
+        yield "data", f"{data.size('all'):,} {data.source.noun} from {counted(self.plan.clients, 'client')}"
+        yield "model", f"from {relative_path(str(self.plan.options.start_from))}, evaluated without training"
         yield from self._accelerator_lines()
         note = unused_options_note(self.plan.given)
         if note:

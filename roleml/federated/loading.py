@@ -105,7 +105,7 @@ def load(
 
 def _check_threshold(threshold: object, *, reconstructs: bool) -> None:
     if not reconstructs:
-        raise ValueError("'threshold' is for a model that has learnt without labels; remove it")
+        raise ValueError("'threshold' is for a model that was trained without labels; remove it")
     if not isinstance(threshold, Real) or not 0 <= float(threshold) < math.inf:
         raise ValueError(f"'threshold' is {threshold!r}; write an anomaly score, which is 0 or more")
 
@@ -123,7 +123,7 @@ def calibrations_in(folder: Path, client: str | None = None) -> dict[str, Calibr
     if name not in stored:
         others = some(name for name in stored if name != OWN) or "none"
         raise ValueError(
-            f"the run in {folder} has no scales of the client {client!r}; it has those of {others}"
+            f"the run in {folder} has no scales for the client {client!r}; it has scales for {others}"
         )
     return {name: stored[name]}
 
@@ -201,13 +201,13 @@ def description_in(folder: Path) -> dict[str, Any]:
         reason = f" ({run.reason.splitlines()[0]})" if run.reason else ""
         advice = _usable_run_hint()
         if has_weights:
-            advice = f"; it has weights but no {PREDICTOR}, so pass it to a new training as 'start_from'"
+            advice = f"; it has weights but no {PREDICTOR}, so pass it to a new run as 'start_from'"
         elif run.state == "interrupted" and run.details.get("checkpoint"):
-            advice = "; it has saved no model, so continue it from its checkpoints with 'resume'"
+            advice = "; it saved no model, so continue it from its checkpoints with 'resume'"
         raise CommandError(f"the run in {folder} is not complete, but {run.state}{reason}{advice}")
     if from_config is None:
         raise CommandError(
-            f"the run in {folder} has no {PREDICTOR}; only a training with 'model' and 'data' can predict"
+            f"the run in {folder} has no {PREDICTOR}; only a training run with 'model' and 'data' can predict"
             f"{_usable_run_hint()}"
         )
     return from_config

@@ -87,7 +87,7 @@ class HubCall:
                 number = client.submit(submission)
             if number is None:
                 raise MsgConnectionError(
-                    "the hub has gone offline, and the broker stores the run; when the hub is back, "
+                    "the hub went offline, and the broker stores the run; when the hub is back, "
                     "'roleml runs --broker' shows its number for federated.attach"
                 )
             notes.send_to_hub(client, number)
@@ -107,7 +107,7 @@ class HubCall:
     ) -> StoredRun:
         """Show a run's progress until it ends, and download it. Raise an error unless it has finished."""
         try:
-            self._say(f"run {number} is at the hub; Ctrl-C ends only the watching")
+            self._say(f"run {number} is at the hub; Ctrl-C only stops watching it")
             while True:
                 view = watch(client, number, self._say)
                 if view.state != "finished" and not (view.state == "stopped" and view.position):
@@ -222,7 +222,7 @@ def _next_step_lines(run: Run, has_personal_models: bool) -> Iterator[Line]:
         if has_personal_models or description.get(SITES_STORE_MODELS):
             yield "by site", WHERE_SITES_KEEP_MODELS
         elif SITES_STORE_MODELS in description:
-            yield "warning", "the sites have stored no personal models, since the hub needs RoleML 1.0.0"
+            yield "warning", "the sites stored no personal models, since the hub needs RoleML 1.0.0"
         if not description.get("partial"):
             yield "predict", f"later, federated.load({folder!r}{model}).predict(samples)"
     if any(file.suffix != ".json" for file in files) and not value_at(run.details, OPTIONS, "epsilon"):

@@ -1,6 +1,6 @@
 """The console summaries of a training: its setup before the run, and its result afterwards.
 
-A summary is a table of lines, each with a label and a text, such as `("rounds", "10 of fedavg")`.
+A summary is a table of lines, each with a label and a text, such as `("clients", "10, with their own data")`.
 """
 
 from __future__ import annotations
@@ -80,10 +80,14 @@ SLOW_S = 5.0
 #: For a shorter time of reading, the start of workers would not pay.
 LONG_READING_S = 1.0
 _REAL_ACTORS_WAIT = (
-    "these rounds go on without offline devices; real actors with checkpoints would wait for them, unless "
+    "rounds continue without offline devices; real actors with checkpoints would wait for them, unless "
     "'wait_for_lost' is false"
 )
-_CANNOT_PREDICT = "the shared model alone cannot predict, since the clients keep a part of it"
+_PUBLISHED_NAMES = {
+    name.lower(): name
+    for name in "FedAvg FedAvgM FedProx SCAFFOLD FedNova FedBN Ditto FedAdam FedYogi FedAdagrad".split()
+}
+_CANNOT_PREDICT = "the shared model alone cannot predict, since the clients keep part of it"
 
 
 class Overview:
@@ -118,6 +122,8 @@ class Overview:
         """The data, the clients, the model and the rounds, as a text."""
         self._printed_warnings: list[str] = []
         self._series_lines: list[Line] = []
+        self.verbose = False
+        """True if the final summary has all hints, such as how to compare the run with others."""
         self._processor_s_before = time.process_time()
         self.__waiting = WaitingMeter()
         self.__per_class_by_folder: dict[Path, Any] = {}
@@ -226,9 +232,9 @@ class Overview:
             yield _display_name(options.model), ", ".join(self._model_facts(trial))
             if standardised_columns(trial):
                 if trial.schema.reconstructs:
-                    yield "inputs", "each client standardises the numbers with its own scales"
+                    yield "inputs", "each client standardises the numeric columns with its own scales"
                 elif options.model == "mlp":  # it has no expectations
-                    yield "inputs", "the table's numbers are standardised"
+                    yield "inputs", "the numeric columns are standardised"
                 else:
                     yield "note", STANDARDISED
             for text in guess_notes(trial, choice.framework, choice.arguments, self.model):
@@ -236,25 +242,28 @@ class Overview:
         line = self._describe_architecture()
         if line:
             yield _display_name(options.architecture), line
-        yield "rounds", self._describe_rounds()
+        yield "method", self._describe_rounds()
         yield from self._quorum_lines()
         if self._method.updates:
             yield "updates", ", ".join(map(str, read_steps(self._method.updates)))
         if self._method.downloads:
             yield "downloads", ", ".join(map(str, read_steps(self._method.downloads)))
         if options.of == "records":
-            yield "privacy", f"epsilon {options.epsilon:g} for each record of the training part, by DP-SGD"
+            yield (
+                "privacy",
+                f"record-level DP (DP-SGD) for the training set, with epsilon {options.epsilon:g}",
+            )
             yield (
                 "note",
-                "without noise: the validation and test parts, and the scales and categories of the data",
+                "not covered by DP: the validation and test sets, and the data's scales and categories",
             )
         elif options.epsilon:
             if plan.data is not None:
-                yield "note", "without noise: the server's tests, and the scales and categories of the data"
+                yield "note", "not covered by DP: the server's scores, and the data's scales and categories"
             if plan.clients < 100:
                 yield (
                     "note",
-                    "the noise hides a whole client; with fewer than 100 of them, models learn little",
+                    "client-level DP adds so much noise that models learn little with fewer than 100 clients",
                 )
 
     def _quorum_lines(self) -> Iterator[Line]:
@@ -266,7 +275,7 @@ class Overview:
         quorum = describe_quorum(participation, shape)
         if quorum and can_be_absent(participation, devices):
             if {"merger", "secure-sum"} & self.plan.require_choices().features:
-                quorum += ", or more if the merger or secure sum needs more"
+                quorum += ", or more if the 'merger' or secure aggregation needs more"
             yield "quorum", quorum
         would_wait = self._resumable and options.wait_for_lost is None and shape != "turns"
         if would_wait and has_visible_outages(devices):
@@ -277,38 +286,39 @@ class Overview:
         line = self.experiment.description.architecture
         if line or self.plan.require_choices().architecture.round_shape() == "star":
             return line
-        return "an architecture of your own"
+        return "your custom architecture"
 
     def _describe_rounds(self) -> str:
-        """Return a text such as "10 of fedavg, each with all clients for 1 epoch"."""
+        """Return a text such as "10 rounds of FedAvg, all clients, 1 local epoch"."""
         options = self.plan.options
-        text = str(self._method.rounds)
+        text = counted(self._method.rounds or options.rounds, "round")
         solves = options.model and self._model.choice.framework.solves(self._model.choice.arguments)
         if options.patience or options.max_seconds or solves == UNTIL_CONVERGED:
             text = f"up to {text}"
         if "algorithm" in self.plan.given or not self._describe_architecture():
-            text += f" of {_display_name(options.algorithm)}"
+            algorithm = _display_name(options.algorithm)
+            text += f" of {_PUBLISHED_NAMES.get(algorithm, algorithm)}"
         per_round = self._method.clients
         architecture = self.plan.require_choices().architecture
         takes_turns = architecture.round_shape() == "turns"
         if takes_turns and isinstance(architecture, Serverless):
-            text += ", each with as many turns as there are peers; a turn trains"
+            text += ", as many updates per round as there are peers"
         elif takes_turns:
-            text += ", with the clients that answer first, each training"
+            text += ", the clients that answer first"
         elif isinstance(per_round, int):
-            text += f", each with {counted(per_round, 'client')}"
+            text += f", {counted(per_round, 'client')} per round"
         elif per_round == 1:
-            text += ", each with all clients"
+            text += ", all clients"
         else:
-            text += f", each with {100 * (per_round or 0):g}% of the clients"
+            text += f", {100 * (per_round or 0):g}% of the clients per round"
         if isinstance(self.plan.epochs, list):
             text += (
-                f" for {describe_schedule(self.plan.epochs)} epochs{self._listed_rounds(self.plan.epochs)}"
+                f", {describe_schedule(self.plan.epochs)} local epochs{self._listed_rounds(self.plan.epochs)}"
             )
         elif options.local_steps:
-            text += f" for {counted(options.local_steps, 'step')}"
+            text += f", {counted(options.local_steps, 'local step')}"
         elif not options.script:
-            text += f" for {counted(options.epochs, 'epoch')}"
+            text += f", {counted(options.epochs, 'local epoch')}"
         if self.plan.rates:
             text += f"; lr from {describe_schedule(self.plan.rates)}{self._listed_rounds(self.plan.rates)}"
         for name in (*STEP_OPTIONS, "merger", "enough", "at_least", "deadline_s", "max_seconds"):
@@ -319,8 +329,13 @@ class Overview:
         elif solves:
             text += "; the last model is the result"
         elif self._method.metric:
-            text += f"; {self._method.metric} chooses the model"
+            text += f"; {self._describe_selection(self._method.metric)}"
         return text
+
+    def _describe_selection(self, metric: str) -> str:
+        """Return a text such as "best model by validation accuracy"."""
+        owner = "the clients' " if metric.startswith(CLIENTS) else ""
+        return f"best model by {owner}validation {metric.removeprefix(CLIENTS)}"
 
     def _listed_rounds(self, schedule: Sized) -> str:
         """Return " in the first 1,000 rounds" if the values of a long schedule are only listed for these."""
@@ -341,7 +356,7 @@ class Overview:
             total = sum(tensor.numel() for tensor in self.model.module.parameters())
             yield f"{trained_count:,} of {total:,} parameters are trained and sent ({size(size_of(params))})"
             if options.fit and trained_count < total:
-                yield "plus any frozen ones that the training changes"
+                yield "plus any frozen ones that training changes"
         else:
             yield f"{trained_count:,} parameters"
         if options.script:
@@ -349,7 +364,7 @@ class Overview:
         if options.fit:
             yield f"trained by {_display_name(options.fit)}"
         if options.evaluate:
-            yield f"tested by {_display_name(options.evaluate)}"
+            yield f"evaluated by {_display_name(options.evaluate)}"
         batches = f"batches of {self.plan.assumed.get('batch_size', options.batch_size)}"
         choice = self._model.choice
         yield from choice.framework.describe_training(trial, choice.arguments, self.model, batches)
@@ -416,7 +431,7 @@ class Overview:
     def _pretrained_lines(self) -> Iterator[Line]:
         """Yield a summary line with the scores before the training, if the model was tested then."""
         if self.before:
-            yield "before", f"{format_scores(Scores.of(self.before))} on the test part"
+            yield "before", f"{format_scores(Scores.of(self.before))} on the test set, before training"
 
     def _baseline_lines(self, scores: Scores, folder: Path) -> Iterator[Line]:
         """Yield the summary lines with the scores of a constant prediction, and those of rare classes."""
@@ -461,7 +476,7 @@ class Overview:
         scores = per_class or self.__per_class_by_folder.get(folder)
         classes = self._class_names(data, folder)
         for name, share in rare:
-            text = f"{name!r} is {100 * share:.2g}% of the {data.source.noun} for training"
+            text = f"{name!r} is {100 * share:.2g}% of the training {data.source.noun}"
             if not scores or name not in classes:
                 yield "rare class", f"{text}; for its recall, add 'scores: [per_class]'"
                 continue
@@ -470,9 +485,9 @@ class Overview:
             if count:
                 class_scores = {score: float(scores[score][index]) for score in ("recall", "precision", "f1")}
                 text += f": {format_scores(Scores.of(class_scores))}"
-                yield "rare class", f"{text}, with {count:,} of them in the {split} part"
+                yield "rare class", f"{text}, with {count:,} of them in the {split} set"
             else:
-                yield "rare class", f"{text}, and the {split} part has none of them"
+                yield "rare class", f"{text}, and the {split} set has none of them"
 
     def _class_names(self, data: Data, folder: Path) -> list[str]:
         """Return the class names in the order of the model's outputs. Subclasses read the run `folder`."""
@@ -503,8 +518,11 @@ class Overview:
         yield from cost_lines(outcome.stored.result.cost)
         if outcome.workers_note:
             yield "workers", outcome.workers_note
-        if outcome.why_separate:
-            yield "actors", f"one for each client, which is slower, since {outcome.why_separate}"
+        if outcome.why_separate and (self.verbose or _is_slow(outcome)):
+            yield (
+                "actors",
+                f"each client ran as a separate actor, which is slower, since {outcome.why_separate}",
+            )
         new_warnings = [text for text in outcome.warnings if text not in self._printed_warnings]
         yield from (("warning", text) for text in new_warnings[:5])
 
@@ -526,7 +544,7 @@ class Overview:
         if clients:
             yield "by client", f"{clients_file(Path(folder))}, for {some(clients, 3)}"
         elif self._validated.has_personal_models and self._has_noise():
-            yield "note", "the run stores no personal models, since its noise would not protect them"
+            yield "note", "the run stores no personal models, since DP would not cover them"
         if self.partial:
             yield "note", _CANNOT_PREDICT
         if clients or not self.partial:
@@ -541,21 +559,26 @@ class Overview:
             to_continue = {"start_from": model_path}
             if self._output:
                 to_continue["output"] = f"{folder}-more"
-        if not options.epsilon:  # more rounds would exceed the budget
+        result = outcome.stored.result
+        may_improve = result.chosen_round in (None, result.last_step)
+        has_budget = bool(options.epsilon)  # more rounds would exceed it
+        if not has_budget and (may_improve or self._resumable or self.verbose):
             yield "continue", _command_with_options(command, to_continue)
             if clients and not self._resumable and is_personal:
-                yield "note", "with 'start_from', personal models would begin anew; a 'checkpoint' keeps them"
+                yield (
+                    "note",
+                    "with 'start_from', personal models would restart from scratch; a 'checkpoint' keeps "
+                    "them",
+                )
         yield from self._speed_lines(outcome, command)
-        if Path(folder).parent == RUNS:
-            others = str(RUNS)
-        else:
-            others = f"{quote_word(folder)} OTHER_RUN"
-        yield "compare", f"roleml compare {others}"
+        if self.verbose:
+            others = str(RUNS) if Path(folder).parent == RUNS else f"{quote_word(folder)} OTHER_RUN"
+            yield "compare", f"roleml compare {others}"
 
     @advisory("ways to speed up the run")
     def _speed_lines(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
         """Yield the summary lines with options that would make the run faster."""
-        if (outcome.real_seconds or outcome.seconds) >= SLOW_S:
+        if _is_slow(outcome):
             stack = self._suggested_stack
             if stack:
                 yield (
@@ -569,7 +592,7 @@ class Overview:
             yield "note", f"most of the training time went into rereading unchanged streams; try {suggestion}"
         elif loader_workers:
             suggestion = _command_with_options(command, {"loader_workers": loader_workers})
-            yield "faster", f"{suggestion}; the run has mostly waited for its data"
+            yield "faster", f"{suggestion}; the run mostly waited for its data"
         elif self.plan.options.fit and would_workers_speed_up_fit(
             self.experiment, outcome.seconds, processor_s
         ):
@@ -664,6 +687,11 @@ def rounds_in(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
         metrics = {name: value for name, value in numbers.items() if name not in ("time", "step")}
         rounds.append({"round": entry["step"], **metrics})
     return rounds
+
+
+def _is_slow(outcome: Outcome) -> bool:
+    """Return True if a run took so much real time that hints on its speed are worth a line."""
+    return (outcome.real_seconds or outcome.seconds) >= SLOW_S
 
 
 def _command_with_options(command: str | None, options: Mapping[str, Any]) -> str:

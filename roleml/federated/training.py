@@ -114,7 +114,9 @@ def evaluate(
             "a personal model, score the results of its method 'predict'"
         )
     if options.get("start_from") is not None:
-        raise CommandError("'start_from' has no effect on a test, whose model is that of 'run'; remove it")
+        raise CommandError(
+            "'start_from' has no effect on an evaluation, which uses the model of 'run'; remove it"
+        )
     arguments = without_empty({**options, "model": model})
     if isinstance(run, Trained):
         arguments = run._model_options | arguments
@@ -260,7 +262,7 @@ class _PythonFrontEnd(FrontEnd[Overview]):
     def begin(self, experiment: Experiment) -> Run:
         record = begin_run(experiment, self._folder)
         if record.earlier is not None:
-            self.say(f"the earlier run in {self._folder} has moved to {record.earlier}")
+            self.say(f"the earlier run in {self._folder} was moved to {record.earlier}")
         return record
 
     def launch(self, experiment: Experiment) -> Outcome:

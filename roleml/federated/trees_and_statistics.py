@@ -23,6 +23,7 @@ from roleml.runs.notes import Line
 from roleml.runs.result_lines import as_table
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.paths import relative_path
+from roleml.shared.units import counted
 
 
 def overview_of(experiment: Validated | Experiment, output: Path | None = None) -> Overview:
@@ -102,15 +103,15 @@ class _TreesOverview(_TabularOverview):
         changed = [f"{name} {value}" for name, value in parameters.items() if value != defaults.get(name)]
         yield "trees", ", ".join(changed)
         if method.algorithm == "bagging":
-            exchanged = "the clients' own trees"
+            exchanged = "the clients' local trees"
         else:
             exchanged = "summed histograms"
-        rounds = f"{method.rounds}, with {exchanged}"
+        rounds = f"{counted(method.rounds or 0, 'round')} of boosting, with {exchanged}"
         if method.patience:
             rounds = f"up to {rounds}"
         if self.plan.has("validation"):
-            rounds += f"; {method.metric or 'loss'} chooses the model"
-        yield "rounds", rounds
+            rounds += f"; {self._describe_selection(method.metric or 'loss')}"
+        yield "method", rounds
         if method.updates:
             yield "updates", "secure-sum"
 
@@ -145,7 +146,7 @@ class _TreesOverview(_TabularOverview):
         importances = list(self.trained(outcome.run.folder).importances().items())[:5]
         yield (
             "columns",
-            "shares of the gain: " + ", ".join(f"{name} {share:.0%}" for name, share in importances),
+            "importance by gain: " + ", ".join(f"{name} {share:.0%}" for name, share in importances),
         )
         for label, text in super()._next_step_lines(outcome, command):
             if label != "continue" or self._resumable:

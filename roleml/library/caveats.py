@@ -109,7 +109,7 @@ _TEXTS = {
         "exact mean of all clients in each round, without noise, a deadline, sampling or compressed updates"
     ),
     CaveatKind.SUM_LIMIT_EXCEEDED: (
-        "the secure sum has left out the clients whose updates exceed its 'limit', so the weights may be far "
+        "secure aggregation excluded the clients whose updates exceed its 'limit', so the weights may be far "
         "from the fit on all rows. Give 'secure-sum' 64 'bits' and a larger 'limit', or standardise the data"
     ),
     CaveatKind.FITS_AVERAGED: (
@@ -117,12 +117,12 @@ _TEXTS = {
         "effect of any input that differs mainly between clients, such as a treatment that only some use"
     ),
     CaveatKind.BALANCED_BY_CLIENT: (
-        "class_weight='balanced' has weighed the classes within each client, so the model differs from the "
-        "balanced fit on all rows; for that fit, pass the weights of the classes as a dict"
+        "class_weight='balanced' weighted the classes within each client, so the model differs from the "
+        "balanced fit on all rows; for that fit, pass the class weights as a dict"
     ),
     CaveatKind.FIRST_ROUND_CHOSEN: (
-        "the result is the first model that was measured: no later round has beaten its score, although the "
-        'loss has fallen. To choose the model by its loss, write metric="loss"'
+        "the result is the first model that was validated: no later round beat its score, although the "
+        'loss fell. To choose the model by its loss, write metric="loss"'
     ),
     CaveatKind.PARTIAL_SUMS_HIDDEN: (
         "the confusion matrix, f1, precision, recall and auc of a secure sum that lacks a site are hidden, "
@@ -133,7 +133,7 @@ _TEXTS = {
         "so the weights and scores may lack its effect"
     ),
     CaveatKind.RARE_VALUES_UNPROTECTED: (
-        "the RoleML of {sites} is too old to replace rare flags, categories and missing values under "
+        "RoleML at {sites} is too old to replace rare flags, categories and missing values under "
         "'min_count', so the weights may reveal the rows that have them; install RoleML 1.1.0 or later there"
     ),
     CaveatKind.RARE_TARGETS_MAY_BE_REPLACED: (
@@ -141,12 +141,12 @@ _TEXTS = {
         "may lack it"
     ),
     CaveatKind.RARE_TARGETS_UNPROTECTED: (
-        "the RoleML of {sites} is too old to replace a rare outcome or label under 'min_count', so the "
+        "RoleML at {sites} is too old to replace a rare outcome or label under 'min_count', so the "
         "result may reveal the rows that have it; install RoleML 1.1.0 or later there"
     ),
     CaveatKind.UNKNOWN_CATEGORIES: (
         "at least a quarter of the rows{of_sites} have unknown categories in {names}, which count as "
-        "missing; spell the categories as in the training"
+        "missing; spell the categories as in the training data"
     ),
     CaveatKind.VALUES_MISSING: (
         "at least a quarter of the rows{of_sites} have no usable value in {names}: it is missing, or a rare "
@@ -157,11 +157,11 @@ _TEXTS = {
         "damaged images"
     ),
     CaveatKind.SMALL_TOTALS_HIDDEN: (
-        "the rule 'min_count' hides the confusion matrix, f1, precision, recall and auc of a part or site "
-        "with too few rows of a class. In place of a hidden 'metric', the loss chooses the best round"
+        "the rule 'min_count' hides the confusion matrix, f1, precision, recall and auc of a split or site "
+        "with too few rows of a class. If 'metric' is hidden, the best round is selected by loss"
     ),
     CaveatKind.RARE_ROWS_LEFT_OUT: (
-        "the rule 'min_count' of {sites} has left out the rows of rare classes, so the scores lack these rows"
+        "the rule 'min_count' of {sites} excluded the rows of rare classes, so the scores lack these rows"
     ),
     CaveatKind.RARE_ROWS_MAY_BE_MISSING: (
         "the rule 'min_count' of {sites} leaves out the rows of rare classes, so the scores may lack rows"
@@ -172,31 +172,31 @@ _TEXTS = {
         "rate, and any noise"
     ),
     CaveatKind.CLASSES_NOT_TESTED: (
-        "the scores count no samples of {names}, so they do not tell whether the model recognises any"
+        "the scores include no samples of {names}, so they do not show whether the model recognises any"
     ),
     CaveatKind.COLUMNS_LEFT_OUT: "the model does not use the columns that are missing at {sites}: {names}",
     CaveatKind.MAY_TEST_ON_TRAINED_ROWS: (
-        "these data or their parts differ from those of 'start_from', so its model may have been trained on "
-        "the test part; for an honest score, use a 'test' that no run has trained on"
+        "the data or their splits changed since the 'start_from' run, so its model may have been trained on "
+        "the test set; for an honest score, use a 'test' that no run has trained on"
     ),
     CaveatKind.COMPARED_ON_TRAINED_ROWS: (
         "the model in use may have been trained on rows of this test set, which favours it in the "
         "comparison; for a fair one, split each run by time, with 'time_column' or 'window'"
     ),
     CaveatKind.FIRST_ITEMS_TESTED: (
-        "the scores rest on the first items of a stream, which may differ from its later ones; pass separate "
-        "data as 'validation' and 'test'"
+        "the scores are based on the first items of a stream, which may differ from its later ones; pass "
+        "separate data as 'validation' and 'test'"
     ),
     CaveatKind.TESTED_ITEMS_UNRECOGNISED: (
         "a stream changes both its items and their order in each pass, so the model may have trained on the "
-        "samples of its scores; pass separate data as 'validation' and 'test'"
+        "samples that it was evaluated on; pass separate data as 'validation' and 'test'"
     ),
     CaveatKind.STREAMS_MAY_BE_UNSTORED: (
-        "if the reader returns a stream, the earlier RoleML of {sites} has tested on its first items, and "
-        "has not shuffled it; install RoleML 1.0.0 or later there"
+        "if the reader returns a stream, the older RoleML at {sites} evaluated on its first items, and did "
+        "not shuffle it; install RoleML 1.0.0 or later there"
     ),
     CaveatKind.AUGMENTATION_MAY_BE_PUBLIC: (
-        "if the reader's dataset draws random numbers, the earlier RoleML of {sites} may have used a public "
+        "if the reader's dataset draws random numbers, the older RoleML at {sites} may have used a public "
         "seed for them, which weakens the protection of records; install RoleML 1.0.0 or later there"
     ),
     CaveatKind.SITES_NOT_TESTED: "the clients' scores lack the samples of {sites}",
@@ -210,23 +210,23 @@ _TEXTS = {
         "the data have no usable samples for {names}, so the result lacks each such client; check its data"
     ),
     CaveatKind.LAYERS_OF_TWO_ROUNDS: (
-        "the clients' models join the shared weights of the chosen round with the personal layers of the "
+        "the personal models combine the shared weights of the best round with the personal layers of the "
         "last one, and may be far worse than either round; repeat the run with RoleML 1.1.0 or later, which "
         "a hub needs too"
     ),
     CaveatKind.BEST_LAYERS_MISSING: (
-        "the result is the last round, although round {reason} was better, since {sites} could not test "
+        "the result is the last round, although round {reason} was better, since {sites} could not evaluate "
         "with the personal layers of that round. A client keeps them only if it is online in that round, and "
         "has RoleML 1.2.0 or later"
     ),
     CaveatKind.PERSONAL_MODELS_OF_OTHER_ROUND: (
-        "the clients' personal models are those of round {reason}, so these scores do not describe them; "
-        "measuring them needs a test set at the clients, and a run without noise"
+        "the clients' personal models are from round {reason}, so these scores do not describe them; "
+        "evaluating them needs a test set at the clients, and a run without DP"
     ),
 }
 #: the text of `MAY_TEST_ON_TRAINED_ROWS` if it names sites
 _CHANGED_DATA = (
-    "the data of {sites} have changed during the run, so the model may have been trained on rows that later "
+    "the data of {sites} changed during the run, so the model may have been trained on rows that later "
     "validated or tested it; for an honest score, use a 'test' that no run has trained on"
 )
 

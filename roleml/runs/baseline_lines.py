@@ -62,5 +62,5 @@ def baseline_of_totals(tested: Scores, classes: Sequence[str]) -> Iterator[Line]
             "precision": hits / max(hits + false_alarms, 1),
             "f1": 2 * hits / (2 * hits + misses + false_alarms),
         }
-        text = f"{names[label]!r} is {100 * share:.2g}% of the tested labels"
+        text = f"{names[label]!r} is {100 * share:.2g}% of the evaluated labels"
         yield "rare class", f"{text}: {format_scores(Scores.of(scores))}, with {hits + misses:,} of them"

@@ -10,7 +10,7 @@ from typing import Any
 from roleml.library.rounds.metrics import mode_of
 from roleml.shared.collections.nested import value_at
 
-_COLUMN_TITLES = {"local": "alone", "common": "together", "pooled": "pooled"}
+_COLUMN_TITLES = {"local": "local", "common": "federated", "pooled": "pooled"}
 
 
 @dataclass(frozen=True)
@@ -66,8 +66,8 @@ def baselines_in(result: Any) -> BaselineTable | None:
     worse = sum(gain < 0 for gain in gains)
     rows = [format_row(name, row["samples"], row) for name, row in clients.items()]
     return BaselineTable(
-        f"{metric} on each client's test data: together is better than alone for {better} of {len(gains)}, "
-        f"and worse for {worse}",
+        f"{metric} on each client's test data: federated beats local-only training for {better} of "
+        f"{len(gains)} clients, and is worse for {worse}",
         ["client", "samples", *(_COLUMN_TITLES[model] for model in models)],
         [*rows, format_row("mean", sum(row["samples"] for row in clients.values()), baselines["mean"])],
     )

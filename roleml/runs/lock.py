@@ -39,7 +39,7 @@ def locked(folder: Path) -> Iterator[None]:
                         path.unlink()
                 return
         time.sleep(_PAUSE_S)
-    raise CommandError(f"another run is writing to {folder}; wait for its end, or choose another folder")
+    raise CommandError(f"another run is writing to {folder}; wait for it to finish, or choose another folder")
 
 
 def is_abandoned(folder: Path) -> bool:

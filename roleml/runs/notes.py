@@ -14,7 +14,7 @@ from roleml.shared.replacing import replace_text
 
 FORMAT = 1
 
-#: A line of a summary: a label and a text, such as `("rounds", "10 of fedavg")`.
+#: A line of a summary: a label and a text, such as `("cost", "1.9 MB sent, 0.4 s")`.
 Line = tuple[str, str]
 
 #: The labels of the summary lines that are stored, in the order in which a report shows them.
@@ -56,7 +56,7 @@ class RunNotes:
                 )
         except (KeyError, TypeError, ValueError) as error:
             raise ValueError(f"{file} is damaged, or is not RoleML's; move it away ({error!r})") from error
-        raise ValueError(f"{file} is from a later version of RoleML; upgrade this one")
+        raise ValueError(f"{file} is from a later version of RoleML; upgrade RoleML")
 
     def write(self, folder: Path) -> None:
         """Replace the notes of the run in a folder."""

@@ -45,7 +45,7 @@ class Guarantee:
     def __str__(self) -> str:
         """Return a sentence with the total privacy budget, or with the reason why there is no guarantee."""
         if self.epsilon is None:
-            return f"the model as a whole has no guarantee, since {self.reason}"
+            return f"the model as a whole has no DP guarantee, since {self.reason}"
         if self.runs == 2:
             earlier = "the earlier run"
         else:
@@ -84,9 +84,9 @@ def _total_guarantee(run: Run) -> Guarantee:
     file = _initial_model_file(run)
     if own is None:
         if run.state == "complete":
-            problem = "had no noise"
+            problem = "did not use DP"
         else:
-            problem = "is not complete, and its cost is unknown"
+            problem = "is not complete, and its privacy cost is unknown"
         return Guarantee(reason=f"the earlier run {run.folder.name} {problem}")
     if _has_seeded_noise(run):
         return Guarantee(reason=f"the noise of the run {run.folder.name} followed its seed")
@@ -94,7 +94,7 @@ def _total_guarantee(run: Run) -> Guarantee:
         return own
     earlier = _run_that_saved(file, before=run)
     if earlier is None:
-        return Guarantee(reason=f"no earlier run tells how its first model, {file.name}, was trained")
+        return Guarantee(reason=f"no earlier run records how its initial model, {file.name}, was trained")
     spent = guarantee_in(earlier) or _total_guarantee(earlier)
     if spent.epsilon is None or spent.delta is None:
         return spent

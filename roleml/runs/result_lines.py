@@ -30,24 +30,30 @@ def score_lines(
     yield from caveat_lines(result)
     if result.by_client:
         clients = counted(len(result.by_client), "client")
-        yield "tested on", f"{_format_samples(result.scores.headline)} of {clients}; 95% intervals"
+        yield (
+            "tested on",
+            f"{_format_samples(result.scores.headline)} from {clients}; ranges are 95% confidence intervals",
+        )
     if result.personal_round is not None:
         which = "the last round," if result.personal_round == result.last_step else "round"
-        yield "personal", f"the clients' models and their test scores are of {which} {result.personal_round}"
+        yield (
+            "personal",
+            f"the personal models and their test scores are from {which} {result.personal_round}",
+        )
     yield from _own_model_lines(result.scores)
     yield from baseline
     yield from _each_client_lines(result.by_client)
     yield from _spread_lines(result, has_held_out_clients)
     yield from participation_lines(result)
     if result.baselines:
-        yield "or alone?", result.baselines.verdict
+        yield "vs. local", result.baselines.verdict
         yield from (("", line) for line in result.baselines.lines())
     if result.privacy:
-        text = f"epsilon {result.privacy.epsilon:.3g} is spent"
+        text = f"epsilon {result.privacy.epsilon:.3g} spent"
         if result.privacy.total is not None:
             text += f" in this run; {result.privacy.total}"
         elif result.privacy.starts_from_model:
-            text += " in this run; it does not cover the training of 'start_from'"
+            text += " in this run; this does not cover how the 'start_from' model was trained"
         yield "privacy", text
 
 
@@ -66,10 +72,12 @@ def participation_lines(result: RunResult) -> Iterator[Line]:
 
 def fleet_lines(fleet: FleetSummary) -> Iterator[Line]:
     """Yield how many sites an open run had, how many trained and tested, and why others were absent."""
-    text = f"{fleet.fitting:,} in the fleet; {fleet.trained:,} trained, and {fleet.tested:,} tested the model"
+    text = (
+        f"{fleet.fitting:,} in the fleet; {fleet.trained:,} trained, and {fleet.tested:,} evaluated the model"
+    )
     if fleet.tested:
         text += f" (sample_size {fleet.sample_size:,})"
-    yield "sites", f"{text}; those that are often online weigh more"
+    yield "sites", f"{text}; sites that are often online have more influence"
     if fleet.absent:
         by_count = sorted(fleet.absent.items(), key=lambda item: -item[1])
         yield "absent", "at the end, " + "; ".join(f"{reason}: {count:,}" for reason, count in by_count)
@@ -133,10 +141,10 @@ def format_number(value: float) -> str:
 
 def _describe_headline(result: RunResult) -> str:
     """Return the most telling scores, and for a training also their data and the model's round."""
-    model = "the last model" if result.chosen_round is None else f"the model of round {result.chosen_round}"
+    model = "last model" if result.chosen_round is None else f"best model, from round {result.chosen_round}"
     basis = result.scores.basis
     if basis is None:
-        return f"not tested, with {model}"
+        return f"not evaluated ({model})"
     # programs search the output of `roleml submit` for names such as `test_loss`
     prefix = PREFIXES.get(basis.part or "", "") if result.is_of_sites else ""
     scores = format_scores(
@@ -144,20 +152,22 @@ def _describe_headline(result: RunResult) -> str:
     )
     if result.by_client:
         return scores
-    return f"{scores} {_describe_basis(result, basis)}, with {model}"
+    if basis.place == "server" and not result.is_of_sites:
+        return f"{basis.part or 'test'} {scores} ({model})"
+    return f"{scores} {_describe_basis(result, basis)} ({model})"
 
 
 def _describe_basis(result: RunResult, basis: Basis) -> str:
-    """Return words for the data of some scores, such as "on the clients' test parts"."""
+    """Return words for the data of some scores, such as "on the clients' test sets"."""
     if result.fleet is not None and basis.place == "clients" and basis.part != "test":
-        return f"on the {basis.part or 'test'} parts of only the last round's sites"
+        return f"on the {basis.part or 'test'} sets of only the last round's sites"
     if result.is_of_sites and (basis.place == "clients" or not result.server_has_data):
-        return f"on the sites' {basis.part} parts" if basis.part else "as the sites have reported"
+        return f"on the sites' {basis.part} sets" if basis.part else "as reported by the sites"
     if basis.place == "server":
-        return f"on the {basis.part or 'test'} part"
+        return f"on the {basis.part or 'test'} set"
     if basis.part is None and result.is_from_scripts:
-        return "as the scripts have reported"
-    return f"on the clients' {basis.part or 'test'} parts"
+        return "as reported by the scripts"
+    return f"on the clients' {basis.part or 'test'} sets"
 
 
 def _format_samples(scores: Scores) -> str:
@@ -168,9 +178,9 @@ def _each_client_lines(by_client: Mapping[str, Scores | None]) -> Iterator[Line]
     """Yield each client's scores in an external validation, or the reason why they are not shown."""
     known = {name: scores for name, scores in by_client.items() if scores is not None}
     if len(known) < len(by_client):
-        yield "clients", "a secure sum hides their own scores"
+        yield "clients", "secure aggregation hides their individual scores"
     elif len(known) > _MOST_CLIENTS:
-        yield "clients", "the result has their own scores as 'by_client'"
+        yield "clients", "their individual scores are in the result's 'by_client'"
     elif len(known) > 1:
         for name, scores in known.items():
             yield name, f"{format_scores(scores, intervals=True)} on {_format_samples(scores)}"
@@ -181,15 +191,15 @@ def _own_model_lines(scores: Scores) -> Iterator[Line]:
     if DISTANCE not in scores.numbers:
         return
     tested = scores.on(Basis("test", "server"))
-    text = f"their weights are {format_number(scores.numbers[DISTANCE].value)} from the mean"
+    text = f"distance from their mean weights: {format_number(scores.numbers[DISTANCE].value)}"
     names = [name for name, score in tested.numbers.items() if score.best is not None]
     if names:
         metric = min(names, key=lambda name: not name.endswith("accuracy"))
         text = f"{metric.removeprefix(OWN)}: {_format_spread(tested.numbers[metric])}; {text}"
-    yield "own models", text
+    yield "local models", text
     mean = format_scores(tested.under(MEAN_MODEL))
     if mean:
-        yield "mean model", f"{mean} on the test part; this is the model that predicts"
+        yield "mean model", f"{mean} on the test set; predictions use this average of the local models"
 
 
 def _spread_lines(result: RunResult, has_held_out_clients: bool) -> Iterator[Line]:
@@ -203,11 +213,11 @@ def _spread_lines(result: RunResult, has_held_out_clients: bool) -> Iterator[Lin
     if has_held_out_clients:
         if scores[metric].best == scores[metric].worst:  # one client has tested all samples
             return
-        where = "on the samples that each has tested, with those of the held-out clients"
+        where = "on each client's share of the test set, including held-out clients' samples"
     elif result.is_from_scripts:
-        where = "in their last answers"
+        where = "as last reported"
     else:
-        where = "on their own data"
+        where = "on their local data"
     yield "clients", f"{plain_name(metric)} {where}: {_format_spread(scores[metric])}"
 
 

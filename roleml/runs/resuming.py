@@ -126,8 +126,8 @@ class Saved:
         if not has_other_settings:
             raise cannot_continue(
                 folder,
-                "no option has changed, but this version of RoleML understands the data or the model in "
-                f"another way, or your program has changed them ({listed})",
+                "no option has changed, but this version of RoleML interprets the data or the model "
+                f"differently, or your program has changed them ({listed})",
             )
         if objects := _changed_objects(self.options or {}, now.options or {}):
             named = " and ".join(map(repr, objects))

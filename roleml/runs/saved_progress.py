@@ -47,8 +47,8 @@ class SavedProgress:
             )
         if names:
             return (
-                f"the checkpoints have no state of {names}, which resume begins anew while other roles "
-                f"continue. If such a role has state, {HOW_TO_SAVE}"
+                f"the checkpoints have no state of {names}, which resume restarts from scratch while other "
+                f"roles continue. If such a role has state, {HOW_TO_SAVE}"
             )
         return None
 

@@ -23,9 +23,7 @@ DESCRIPTION = """\
 Compare recorded runs: the settings in which they differ, and the final and the best value of each metric.
 Runs that differ only in their seeds are one row, with the mean and the standard deviation. Test scores
 have a confidence interval. The curves are drawn in one plot, by rounds, bytes, seconds or samples.
-With a folder of
-runs, such as that of 'roleml sweep', all of its runs are compared. Runs that are not complete are named and
-left out."""
+In a folder of runs, such as a sweep's, all runs are compared. Unfinished runs are listed and skipped."""
 
 PLOT = "comparison.png"
 
@@ -59,9 +57,9 @@ def add_output(parser: argparse.ArgumentParser) -> None:
         dest="metrics",
         metavar="NAME",
         action="append",
-        help="metric to compare, such as accuracy or trainer.loss; may be repeated (default: those of the "
-        "role that the fewest actors have, such as a server). For a best value, add :min or :max to unusual "
-        "names, as in cost:min",
+        help="metric to compare, such as accuracy or trainer.loss; may be repeated (default: the metrics of "
+        "the role that the fewest actors have, such as a server). For a best value, add :min or :max to "
+        "unusual names, as in cost:min",
     )
     add(
         "--last",

@@ -141,6 +141,6 @@ def report(options: DemoOptions, folder: Path) -> None:
 def describe(options: DemoOptions) -> str:
     split = "an even split" if options.alpha is None else f"a Dirichlet({options.alpha:g}) label skew"
     return (
-        f"{counted(options.clients, 'client')} with {split}, {options.clients_per_round} of them per round, "
-        f"{counted(options.epochs, 'epoch')} each; seed {options.seed}"
+        f"{counted(options.clients, 'client')} with {split}, {options.clients_per_round} per round, "
+        f"{counted(options.epochs, 'local epoch')}; seed {options.seed}"
     )

@@ -85,7 +85,7 @@ def _run_live(arguments: argparse.Namespace) -> int:
         survey = surveyor.look(arguments.timeout)
     reports = {name: sight.report for name, sight in survey.actors.items() if sight.report is not None}
     for name in survey.actors.keys() - reports.keys():
-        print(f"left out {name}: it is {survey.actors[name].presence}", file=sys.stderr)
+        print(f"skipped {name}: it is {survey.actors[name].presence}", file=sys.stderr)
     _write(Topology.live(reports), arguments)
     return 0
 

@@ -15,8 +15,8 @@ from roleml.shared.usage import CommandError
 KINDS = {
     "fl": "a scikit-learn model, trained by five clients and a server",
     "torch": "a PyTorch network, trained on images by ten clients and a server",
-    "roles": "federated averaging with roles of your own: a server and five clients",
-    "architecture": "an architecture of your own, clustered learning, for any model and data",
+    "roles": "federated averaging with custom roles: a server and five clients",
+    "architecture": "a custom architecture, clustered learning, for any model and data",
     "gossip": "gossip learning: six peers without a server",
     "blank": "two actors; one calls the other",
 }

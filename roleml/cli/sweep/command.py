@@ -157,8 +157,8 @@ def run(arguments: argparse.Namespace) -> int:
     outdated = [] if arguments.again else incomparable(runs)
     if outdated:
         say(
-            f"repeating {counted(len(outdated), 'complete run')}: an earlier version of RoleML has measured "
-            "the loss in another unit, which cannot be converted"
+            f"repeating {counted(len(outdated), 'complete run')}: an earlier version of RoleML measured the "
+            "loss in a different unit, which cannot be converted"
         )
     open_runs = []
     for each in runs:
@@ -223,7 +223,7 @@ def list_faults(runs: list[PlannedRun], failed: list[PlannedRun]) -> None:
         delete_file(file)
         print(
             f"no fault in {counted(sum(each.done for each in runs), 'run')}; a sweep cannot find races "
-            "between two blocking points, or faults of RabbitMQ"
+            "between two blocking points, or RabbitMQ faults"
         )
         return
     folders = {each.folder for each in failed}

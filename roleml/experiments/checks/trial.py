@@ -114,7 +114,7 @@ def _try_held_out_datasets(data: Data, model: Any) -> None:
     most = None if data.source.raw else 2  # preprocessed samples all have one shape
     for part in ("validation", "test"):
         if PARTS.index(part) in data.source.parts and data.size(part):
-            with rng_state.preserved(), noted(f"this tried the first batch of the part {part!r}"):
+            with rng_state.preserved(), noted(f"this tried the first batch of the {part} set"):
                 batches = list(data.first_batch(part, most))
                 if model is not None:
                     model.test(batches)

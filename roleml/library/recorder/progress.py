@@ -30,6 +30,7 @@ from roleml.library.recorder.entries import (
     leading_role,
 )
 from roleml.shared.collections.nested import value_at
+from roleml.shared.intervals import ENDS
 from roleml.shared.printable import encodable, printable
 from roleml.shared.running_passes import PassState
 from roleml.shared.units import duration
@@ -56,11 +57,11 @@ class Step(NamedTuple):
 
     @property
     def scores(self) -> dict[str, float]:
-        """The metrics that a display shows: all except the counts of clients and samples."""
+        """The metrics that a display shows: all except intervals, and the counts of clients and samples."""
         return {
             name: value
             for name, value in self.metrics.items()
-            if name not in NOT_SCORES and not is_client_count(name, self.metrics)
+            if name not in NOT_SCORES and not name.endswith(ENDS) and not is_client_count(name, self.metrics)
         }
 
 
@@ -144,7 +145,9 @@ class Progress:
         parts = [
             self.position,
             *(f"{name} {value:.4g}" for name, value in list(last.items())[:MOST_METRICS]),
-            f"(of {self.unit} {measured.number:.10g})" if measured and measured is not self.steps[-1] else "",
+            f"(from {self.unit} {measured.number:.10g})"
+            if measured and measured is not self.steps[-1]
+            else "",
             "" if self.finished else f"{busy} of {len(self.members)} busy",
             self.simulated,
             clock(self.elapsed_s),
@@ -341,7 +344,7 @@ class Tracker:
         if last.left_s:
             text += f", {clock(last.left_s)} left"
         if len(passes) > 1:
-            text += f"; {len(passes) - 1} more at work"
+            text += f"; {len(passes) - 1} more busy"
         return text
 
     @property

@@ -5,19 +5,35 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from statistics import median_low
 
 from roleml.library.recorder.accounts import Period
-from roleml.runs.account.stored import StoredAccount, actor_of
-from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, MEASURING, QUEUED, WAITING, Step
-from roleml.shared.units import counted, precise_duration
+from roleml.runs.account.stored import CalleeTimes, StoredAccount, actor_of
+from roleml.runs.natural_order import in_order
+from roleml.shared.accounting.notes import (
+    DOWNLOADING,
+    MEASUREMENT,
+    MEASURING,
+    OFFLINE,
+    PHASES,
+    QUEUED,
+    UNANSWERED,
+    WAITING,
+    Step,
+)
+from roleml.shared.units import counted, precise_duration, some_of
 
 _MOST_CAUSES = 2
 #: A cause is named if it has at least this share of the actor's time.
 _SMALLEST_SHARE = 0.001
 #: With less than this share of the time of all rounds, the slowest actor does not explain a run's length.
 _TELLING_SHARE = 0.25
-#: A shorter wait for a line or a validation is not worth a remark.
+#: A shorter wait for a client, a connection or a validation is not worth a remark.
 NOTABLE_S = 1.0
+#: An actor is about as slow as another if it needs at least this share of the other's time.
+_SIMILAR_SHARE = 0.85
+#: A straggler needs at least this multiple of the median client's time.
+_STRAGGLER_FACTOR = 1.25
 #: Stored times are rounded, so periods that follow each other may overlap by this much.
 _ROUNDING_S = 1e-5
 #: the channels that test a model at a client, and the one that marks a measurement as that of baselines
@@ -141,10 +157,86 @@ def trains_slowest(account: StoredAccount, actor: str) -> bool:
     return bool(deciders) and deciders[0].actor == actor and not misses_rounds(account, actor)
 
 
+def callers_of(account: StoredAccount) -> set[str]:
+    """Return the actors that have made calls: the server, and any aggregators or peers."""
+    return {actor_of(period.source) for period in account.samples if period.kind == "call"}
+
+
+def turn_seconds(account: StoredAccount, phases: Collection[str] = PHASES) -> dict[str, float]:
+    """Return each actor's mean seconds in these phases, for one training call of each channel."""
+    return {
+        actor: sum(seconds for phase, seconds in times.own_means().items() if phase in phases)
+        for actor, times in account.callees.items()
+    }
+
+
+def validation_seconds(account: StoredAccount, phases: Collection[str] = PHASES) -> dict[str, float]:
+    """Return each actor's mean seconds in these phases, for one measurement of each channel."""
+    by_channel = defaultdict(list)
+    for call in account.samples:
+        if call.kind == "call" and call.purpose == MEASUREMENT:
+            own_s = sum(step.seconds for step in call.steps if step.phase in phases)
+            by_channel[actor_of(call.target), call.channel].append(own_s)
+    seconds: dict[str, float] = defaultdict(float)
+    for (actor, _), each in by_channel.items():
+        seconds[actor] += sum(each) / len(each)
+    return dict(seconds)
+
+
+def equally_slow(account: StoredAccount, actor: str, seconds: Mapping[str, float]) -> list[str]:
+    """Return the other actors that need about as many of these seconds as `actor`, or more.
+
+    The time of an actor that misses its rounds is cut short, so it is only compared with others that do.
+    """
+    least_s = _SIMILAR_SHARE * seconds.get(actor, 0.0)
+    is_late = misses_rounds(account, actor)
+    return in_order(
+        other
+        for other, own_s in seconds.items()
+        if other != actor and own_s >= least_s > 0 and misses_rounds(account, other) == is_late
+    )
+
+
+def has_notable_straggler(account: StoredAccount, without_update: Collection[str] = ()) -> bool:
+    """Return True if the `slowest_line` is worth a line of the summary. The report always has it.
+
+    It is if a client is absent, or is consistently slower than most and has cost much of the run's time.
+    """
+    turn_s = turn_seconds(account)
+    if any(period.asynchronous for period in account.rounds):
+        actor = max(turn_s, key=turn_s.__getitem__, default="")
+        return turn_s.get(actor, 0.0) >= NOTABLE_S and _stands_out(actor, turn_s)
+    validator = slow_validator(account)
+    if validator is not None and _stands_out(validator.actor, validation_seconds(account)):
+        return True
+    stragglers = stragglers_of(account.rounds)
+    if not stragglers:
+        return False
+    slowest = stragglers[0]
+    if slowest.actor in without_update or any(misses_rounds(account, actor) for actor in account.callees):
+        return True
+    names = {slowest.actor, *equally_slow(account, slowest.actor, turn_s)}
+    group = [each for each in stragglers if each.actor in names]
+    total_s = sum(period.seconds for period in account.rounds)
+    if sum(each.seconds for each in group) < max(NOTABLE_S, _TELLING_SHARE * total_s):
+        return False
+    if slowest.by_phase[OFFLINE] + slowest.by_phase[UNANSWERED] > slowest.seconds / 2:
+        return True
+    channels = account.callees.get(slowest.actor, CalleeTimes()).channels.values()
+    turns = min((times.calls for times in channels), default=0)
+    return sum(each.rounds for each in group) > turns / 2 and _stands_out(slowest.actor, turn_s)
+
+
+def _stands_out(actor: str, seconds: Mapping[str, float]) -> bool:
+    """Return True if an actor needs clearly more time than most others. One that nobody calls always does."""
+    others = [own_s for other, own_s in seconds.items() if other != actor]
+    return actor not in seconds or seconds[actor] >= _STRAGGLER_FACTOR * median_low(others or [0.0])
+
+
 def slowest_line(
     account: StoredAccount, name_of: Callable[[str], str] = str, without_update: Collection[str] = ()
 ) -> str:
-    """Return a text such as "client3 decided 4 of 4 rounds: 77 s uploading, 0.3 s training", or "".
+    """Return a text such as "client3 was the slowest client in 4 of 4 rounds: 77 s uploading", or "".
 
     The times are means over the rounds that this actor has decided. `name_of` gives an actor's label.
     `without_update` are the actors that were asked to train, and have never contributed.
@@ -156,15 +248,18 @@ def slowest_line(
     validator = slow_validator(account)
     if validator is not None and not trains_slowest(account, validator.actor):
         validations = counted(len(validations_of(account)), "validation")
-        return f"{name_of(validator.actor)} held up {validator.rounds} of {validations}: {validator.causes}"
+        line = f"{name_of(validator.actor)} held up {validator.rounds} of {validations}: {validator.causes}"
+        return line + _others_remark(account, validator.actor, validation_seconds(account), name_of)
     if not stragglers:
         return ""
     slowest = stragglers[0]
     noun = "round"
     if len(rounds) < max(period.number for period in rounds):  # an interruption has cut a measurement short
         noun = "measured round"
+    is_client = slowest.actor not in callers_of(account)
     line = (
-        f"{name_of(slowest.actor)} decided {slowest.rounds} of {counted(len(rounds), noun)}: {slowest.causes}"
+        f"{name_of(slowest.actor)} was the {'slowest client' if is_client else 'slowest'} in "
+        f"{slowest.rounds} of {counted(len(rounds), noun)}: {slowest.causes}"
     )
     if slowest.actor in without_update:
         line += "; it contributed no update"
@@ -180,7 +275,15 @@ def slowest_line(
     if late != slowest.actor and misses_rounds(account, late):
         calls = counted(callees[late].calls, "call")
         line += f"; {name_of(late)} missed {callees[late].unanswered} of {calls}"
-    return line
+    return line + _others_remark(account, slowest.actor, turn_seconds(account), name_of)
+
+
+def _others_remark(
+    account: StoredAccount, actor: str, seconds: Mapping[str, float], name_of: Callable[[str], str]
+) -> str:
+    """Return a text such as "; similarly slow: south, west", or "" if the actor is slow alone."""
+    others = equally_slow(account, actor, seconds)
+    return f"; similarly slow: {some_of([name_of(other) for other in others])}" if others else ""
 
 
 def _downloading_validator(account: StoredAccount, actor: str) -> Straggler | None:
@@ -199,7 +302,8 @@ def _slowest_callee_line(account: StoredAccount, name_of: Callable[[str], str]) 
     if actor is None or not callees[actor].own_s:
         return ""
     causes = _main_causes(callees[actor].own_means(), {})
-    return f"{name_of(actor)} takes longest for a turn: {causes}; rounds wait for no particular client"
+    others = _others_remark(account, actor, turn_seconds(account), name_of)
+    return f"{name_of(actor)} took longest per update: {causes}{others}; rounds wait for no particular client"
 
 
 def _main_causes(by_phase: Mapping[str, float], texts: Mapping[str, str]) -> str:

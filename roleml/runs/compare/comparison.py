@@ -258,7 +258,7 @@ def compare(
     for folder, aliases in renamed.items():
         client_metrics = ", ".join(CLIENTS + name for name in names if name in aliases)
         if client_metrics:
-            warnings.append(f"the row of {folder} has {client_metrics}, which its clients measured")
+            warnings.append(f"the row of {folder} has {client_metrics}, as measured by its clients")
     warnings += _mixed_clock_warnings(runs)
     warnings += quorum_warnings(runs)
     warnings += _caveat_warnings(runs)
@@ -506,11 +506,11 @@ def _repetition_warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
     """
     runs = [each.run for each in group.runs if each.run is not None]
     if len({canonical_json(run.details.get(AT_HUB, {}).get("devices")) for run in runs}) > 1:
-        yield f"the runs {', '.join(run.id for run in runs)} are in one mean, but had different sites"
+        yield f"the runs {', '.join(run.id for run in runs)} are averaged together, but had different sites"
     sites = sites_with_other_data(runs)
     if sites:
         run_ids = ", ".join(run.id for run in runs)
-        yield f"the runs {run_ids} are in one mean, but had different data at {', '.join(sites)}"
+        yield f"the runs {run_ids} are averaged together, but had different data at {', '.join(sites)}"
     by_seed: dict[str, list[str]] = {}
     for each in group.runs:
         if each.run is not None and each.run.seed is not None:
@@ -520,14 +520,16 @@ def _repetition_warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
     for ids in by_seed.values():
         if len(ids) > 1:
             yield (
-                f"the runs {', '.join(ids)} have the same settings, code and seed, and other numbers. They "
-                "are in one mean: check whether their data or packages differ"
+                f"the runs {', '.join(ids)} have the same settings, code and seed, but different results. "
+                "They are averaged together: check whether their data or packages differ"
             )
     numbers = {canonical_json([run.curves.get(name) for name in metrics]) for run in group.runs}
     # with the virtual clock, the seed decides the order of events, which should not change the numbers
     if len(by_seed) > 1 and len(numbers) == 1 and not group.runs[0].is_virtual:
         ids = [each for same in by_seed.values() for each in same]
-        yield f"the runs {', '.join(ids)} have other seeds, and the same numbers: their seed has no effect"
+        yield (
+            f"the runs {', '.join(ids)} have different seeds, but the same results: their seed has no effect"
+        )
 
 
 def _caveat_warnings(runs: Sequence[RecordedRun]) -> Iterator[str]:
@@ -542,8 +544,8 @@ def _mixed_clock_warnings(runs: Sequence[RecordedRun]) -> Iterator[str]:
     virtual = [run.folder.name for run in timed if run.is_virtual]
     if 0 < len(virtual) < len(timed):
         yield (
-            f"the seconds of {some_of(virtual)} are simulated, and those of the other runs are real; "
-            "only real seconds include the computing time of the machine"
+            f"the seconds of {some_of(virtual)} are simulated, but the other runs' are real; only real "
+            "seconds include this machine's computing time"
         )
 
 
@@ -565,7 +567,7 @@ def _select_usable_runs(
         if run.fault is not None:
             left_out.append(f"{run.folder} ({run.fault})")
         elif usable.setdefault(key, run) is not run:
-            left_out.append(f"{run.folder} (the same settings, seed and numbers as {usable[key].folder})")
+            left_out.append(f"{run.folder} (the same settings, seed and results as {usable[key].folder})")
     return list(usable.values()), left_out
 
 

@@ -66,7 +66,7 @@ def mean_model_warnings(runs: Sequence[RecordedRun], metric: str) -> list[str]:
     own_metric = for_model(metric, OWN)
     for run in runs:
         if is_score(metric) and own_metric in run.curves and OWN not in _models_scored_by(run, metric):
-            advice = f"for the clients' own models, name {own_metric}"
+            advice = f"for the local models, name {own_metric}"
             return [f"in {run.folder}, the target is for the mean model; {advice}"]
     return []
 

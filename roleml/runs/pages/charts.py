@@ -104,7 +104,7 @@ def curve(data: Curve, chosen: float | None = None) -> str:
     css_classes |= dict.fromkeys(data.bands, "band")
     if chosen is not None:
         parts.append(f'<path class="chosen" d="M{SIZE * x.position(chosen):.1f} 0v{SIZE}"/>')
-        css_classes["chosen model"] = "chosen"
+        css_classes["best model"] = "chosen"
     if data.last is None:
         last = ""
     else:

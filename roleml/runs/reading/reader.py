@@ -19,7 +19,7 @@ from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.library.recorder.record import ACTORS, gaps_of
 from roleml.runs.account.advice import speed_advice
 from roleml.runs.account.stored import StoredAccount
-from roleml.runs.account.stragglers import slowest_line
+from roleml.runs.account.stragglers import has_notable_straggler, slowest_line
 from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CONFIG, OUTCOME, RUN
 from roleml.runs.natural_order import in_order, natural
@@ -133,7 +133,8 @@ class Run:
         if self.account_error:
             slowest = f"unknown: {self.account_error}"
         elif self.outcome:
-            slowest = slowest_line(self.account, self.notes.name_of, self.drawn_without_update)
+            if has_notable_straggler(self.account, self.drawn_without_update):
+                slowest = slowest_line(self.account, self.notes.name_of, self.drawn_without_update)
             options = description.details.get(OPTIONS) or {}
             advice = speed_advice(self.account, options, self.notes.name_of, description)
         return Interpretation(description, self.outcome, self.digest, self.notes, slowest, advice).result()

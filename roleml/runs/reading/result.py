@@ -25,9 +25,9 @@ class Cost:
     learning_bytes: int | None
     learning_seconds: float | None
     is_resumed: bool
-    #: a sentence on the client that has decided the length of the rounds, or ""
+    #: a sentence on the client that has held up the rounds, or "" if none stands out
     slowest: str
-    #: a sentence on the line or the validation that the run has mostly waited for, with remedies, or ""
+    #: a sentence on the link or the validation that the run has mostly waited for, with remedies, or ""
     advice: str = ""
 
 

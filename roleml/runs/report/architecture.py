@@ -173,7 +173,7 @@ def _draw_tree(root: _Branch) -> str:
 
     draw(root, 1, 0)
     width = root.depth * _COLUMN_WIDTH + _LABEL_WIDTH + 2
-    caption = "Each edge has the bytes that were sent to the right, and those that were sent back."
+    caption = "Each edge shows the bytes sent to the right, and the bytes sent back."
     return _figure([*edges, *nodes], width, root.rows * _ROW_HEIGHT + 8, caption)
 
 
@@ -181,7 +181,8 @@ def _draw_circle(graph: TrafficGraph) -> str:
     """Draw any graph with its actors on a circle. Of a large one, draw those nearest to the first actor."""
     actors = in_order(graph.sent)
     caption = (
-        "The width of an edge shows its bytes in both directions together. Point at it for each direction."
+        "The width of an edge shows its bytes in both directions together. Hover over it to see each "
+        "direction."
     )
     if len(actors) > MOST_ON_CIRCLE:
         caption += f" Shown: {MOST_ON_CIRCLE} of {len(actors):,} actors, around {graph.name_of(actors[0])}."

@@ -48,7 +48,7 @@ def forecasts_html(folder: Path) -> str:
         return ""
     note = (
         "The latest rows of the test set, counted along the horizontal axis. A new forecast begins after "
-        f"each {counted(examples[0].horizon, 'row')}, from the true values before it."
+        f"every {counted(examples[0].horizon, 'row')}, from the true values before it."
     )
     return f'<div class="curves">{charts}</div><p class="faint">{note}</p>'
 

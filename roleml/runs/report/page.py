@@ -80,7 +80,7 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
         "top": top,
         "summary": summary(run, result, live=live is not None),
         "statistics": _section("Statistics", statistics_html(run.statistics.study) if run.statistics else ""),
-        "baselines": _section("Alone or together", _baselines_html(run)),
+        "baselines": _section("Local-only and federated training", _baselines_html(run)),
         "curves": _section("Curves", _curves_html(run, result.step)),
         "forecasts": _section("Forecasts", forecasts_html(run.folder)),
         "classes": _section("Classes", by_class(result, run.notes)),
@@ -108,7 +108,7 @@ def _baselines_html(run: Run) -> str:
     if baselines is None:
         return ""
     note = (
-        "Alone: the model that a client has trained on its own data. Together: the result of this run. "
+        "Local: a model trained only on that client's data. Federated: the result of this run. "
         "Pooled: a model trained on the data of all clients. The mean is over all samples."
     )
     rows = [list(map(text, row)) for row in baselines.rows]
@@ -164,7 +164,7 @@ def _logged_work_html(run: Run) -> str:
     notes = []
     pieces = sum(share.times for share in run.shares())
     if pieces > MOST_BARS:
-        notes.append(f"the last {MOST_BARS} of {pieces} pieces of work")
+        notes.append(f"the last {MOST_BARS} of {pieces} work items")
     rows = len({span.source for span in spans})
     if rows > MOST_ROWS:
         notes.append(f"the {MOST_ROWS} busiest of {rows} roles")
@@ -174,7 +174,7 @@ def _logged_work_html(run: Run) -> str:
     if run.is_virtual:
         times = "simulated"
     else:
-        times = "from the clock of each machine"
+        times = "from each machine's clock"
     return (
         f'{timeline(spans)}<p class="faint">Each bar is work whose duration a role has logged. '
         f"Times are {times}. Click on a role to read its actor's log.{note}</p>"
@@ -226,8 +226,8 @@ def _participation_html(run: Run) -> str:
     if run.is_virtual:
         clock = " Times are simulated."
     note = (
-        '<p class="faint">The slowest roles come first. The times are those that the roles have logged, '
-        "without transfers, and also of work that came too late or was cancelled. "
+        '<p class="faint">The slowest roles come first. Times are as logged by the roles. '
+        "They exclude transfers, and include late or cancelled work. "
         "Asked: number of rounds in which the "
         f"role was selected. Missing: number of these in which it logged nothing.{clock}</p>"
     )
@@ -310,7 +310,7 @@ def _traffic_html(run: Run) -> str:
         more = f" {omitted} smaller ones are not shown."
     counted = "Payloads of calls and replies, without headers and events."
     if run.has_learning_bytes:
-        counted = "Payloads for the learning, without headers and measurements."
+        counted = "Training payloads, without headers and evaluation."
     note = (
         f'<p class="faint">{counted} A payload '
         f"for several receivers counts for each of them, though it is uploaded once.{more}</p>"
@@ -379,9 +379,7 @@ def _configuration_html(run: Run) -> str:
             "commit": f"{commit}, with changes" if metadata.code.get("changed") else commit,
             "versions": ", ".join(f"{name} {version}" for name, version in metadata.versions.items()),
         }
-    facts["RoleML of the actors"] = ", ".join(
-        sorted({str(report["version"]) for report in run.actors.values()})
-    )
+    facts["actors' RoleML"] = ", ".join(sorted({str(report["version"]) for report in run.actors.values()}))
     items = [
         f"<dt>{name}</dt><dd>{text(fact)}</dd>" for name, fact in facts.items() if fact not in (None, "")
     ]

@@ -39,13 +39,13 @@ def result_of(run: Run) -> Result:
     result = run.result
     progress = run.digest.progress
     if result.chosen_round is not None:
-        model = "The chosen model"
+        model = "The best model"
         note = ""
         if run.description is not None and BEST_SO_FAR in run.description.details:
             model = "The best model so far"
-            note = "The run was stopped. Its model has not been tested on the test data."
+            note = "The run was stopped. Its model was not evaluated on the test set."
         elif not run.digest.tested:
-            note = "Test data have chosen this round, so its numbers may be too good."
+            note = "This round was selected on the test data, so its scores may be optimistic."
         title = f"{model}: {progress.unit} {result.chosen_round} of {progress.done:.0f}"
         return Result(title, _group_by_dataset(run, result.logged), result.chosen_round, note)
     if run.digest.is_federated:
@@ -105,7 +105,7 @@ def _captions_by_prefix(run: Run, names: list[str]) -> dict[str, str]:
     captions["train_"] = "on the clients' training data"
     leading_roles = roles_named(run.description and run.description.settings, run.digest.role)
     if run.result.is_from_scripts:
-        captions["clients."] = "as the scripts have reported"
+        captions["clients."] = "as reported by the scripts"
     if any(is_class(role, "tree-server") for role in leading_roles):  # it has no data
         captions |= {prefix: captions["clients." + prefix] for prefix in ("test_", "val_", "")}
     if DISTANCE in names:  # there is no server

@@ -66,7 +66,7 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
     elif state == "interrupted":
         parts.append(_alarm("The run was interrupted", reason))
     if run.gaps:
-        parts.append(_alarm("The record is not whole", "\n".join(run.gaps)))
+        parts.append(_alarm("The record is incomplete", "\n".join(run.gaps)))
     notes = _with_data_warnings(run)
     return "".join(
         [
@@ -80,13 +80,13 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
 
 
 def _start_time_text(run: Run) -> str:
-    """Return "began" with the real local date and time of the run's start, even with a virtual clock."""
+    """Return "started" with the real local date and time of the run's start, even with a virtual clock."""
     metadata = run.description
     if metadata and metadata.is_virtual:
         began = datetime.fromisoformat(metadata.began).timestamp()
     else:
         began = run.began
-    return time.strftime("began %Y-%m-%d %H:%M:%S", time.localtime(began))
+    return time.strftime("started %Y-%m-%d %H:%M:%S", time.localtime(began))
 
 
 def _duration_texts(run: Run, *, live: bool) -> list[str]:
@@ -110,7 +110,7 @@ def _privacy_html(run: Run) -> str:
         return ""
     sentence = f"{str(guarantee)[0].upper()}{str(guarantee)[1:]}."
     if guarantee.epsilon is None:
-        return _alarm("The model has no guarantee", sentence)
+        return _alarm("The model has no DP guarantee", sentence)
     return f"<p>{text(sentence)}</p>"
 
 
@@ -215,7 +215,8 @@ def by_class(result: Result, notes: RunNotes | None = None) -> str:
                 ]
                 shown = table(["class", *map(text, columns)], rows[:MOST_CLASSES])
                 parts.append(
-                    f"<div><h3>each class {text(caption)}</h3>{shown}{_omitted_classes_note(len(rows))}</div>"
+                    "<div><h3>per-class scores "
+                    f"{text(caption)}</h3>{shown}{_omitted_classes_note(len(rows))}</div>"
                 )
     if not parts:
         return ""

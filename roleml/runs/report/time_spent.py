@@ -43,13 +43,13 @@ def timeline_html(run: Run) -> str:
         rows += [log_button(actor, run.notes.name_of(actor)), stretching_svg(shapes)]
     unit = unit_for(ended - began)
     ticks = tick_labels(Axis([0, (ended - began) / unit.seconds], 5), "left", f" {unit.symbol}")
-    remarks = [
-        "Times are simulated." if run.is_virtual else "Each call is placed by the clock of its caller."
-    ]
+    remarks = ["Times are simulated." if run.is_virtual else "Each call is timed by its caller's clock."]
     if len(rounds) > 1:
         remarks.append("Vertical lines separate the rounds.")
     if run.result.fleet is not None:
-        remarks.append("A site rests while its row is empty, and is offline while the hub cannot draw it.")
+        remarks.append(
+            "A site is idle while its row is empty, and is offline while the hub cannot select it."
+        )
     if len(rounds) < len(account.rounds):
         remarks.append(f"Shown: the first {len(rounds)} of {len(account.rounds)} rounds.")
     elif any(period.kind == "cut" and period.began == ended for period in account.samples):
@@ -111,9 +111,9 @@ def time_spent_html(run: Run) -> str:
         parts.append(_longest_rounds_html(run))
     if account.measured_bytes or account.measuring_s:
         parts.append(
-            f'<p class="faint">Measuring, such as testing the model, took '
+            f'<p class="faint">Evaluation and other measurements took '
             f"{precise_duration(account.measuring_s)} and {size(account.measured_bytes)}. "
-            "It is not a cost of the learning.</p>"
+            "This is not counted as training cost.</p>"
         )
     return "".join(parts)
 
@@ -139,7 +139,7 @@ def _distribution_html(run: Run) -> str:
         f'<div class="distribution c0">{histogram(bars)}<div class="seconds">{ticks}</div></div>'
         f'<p class="faint">{len(seconds):,} actors by their own time for one call of each channel. '
         "The median is "
-        f"{precise_duration(deciles[4])}, and nine of ten need at most {precise_duration(deciles[8])}.</p>"
+        f"{precise_duration(deciles[4])}, and 90% need at most {precise_duration(deciles[8])}.</p>"
     )
 
 
@@ -165,10 +165,10 @@ def _callees_html(run: Run) -> str:
                 rows[-1].append("" if index else str(decided.get(actor, 0)))
     heads = ["actor and channel", "calls", *phases, "longest call"]
     if decided:
-        heads.append("rounds decided")
+        heads.append("slowest in rounds")
     remark = "Mean times of the answered calls, without measurements. An actor's calls can overlap."
     if QUEUED in phases:
-        remark += " A call is queued while other calls use the processors."
+        remark += " A call is queued while other calls use the CPUs."
     return f'{table(heads, rows)}<p class="faint">{remark}</p>'
 
 
@@ -183,5 +183,5 @@ def _longest_rounds_html(run: Run) -> str:
             links.append(f"<b>{text(run.notes.name_of(actor) or 'others')}</b> {text(channel)} ({times})")
         decider = text(run.notes.name_of(decider_of(period)))
         rows.append([str(period.number), precise_duration(period.seconds), decider, " → ".join(links)])
-    heads = ["round", "took", "decided by", "deciding chain"]
+    heads = ["round", "took", "slowest", "critical path"]
     return "<h3>The longest rounds</h3>" + table(heads, rows, numbers={1}, texts={3})

@@ -44,12 +44,12 @@ def body(study: Mapping[str, Any]) -> str:
         "rows": min(rows, default=None),
         "columns": len(columns),
         "differences": len(differences),
-        "least count": study["min_count"],
+        "minimum count": study["min_count"],
     }
     return f"""<style>{(HERE / "page.css").read_text(encoding="utf-8")}</style>
 {tiles({name: shown(value) for name, value in facts.items()})}
 <p class="faint">{escape(" ".join(notes(study)))} Hatched bars are hidden, and have equal heights.</p>
-<h2>Who differs</h2><ul class="findings">{_wrap_each("li", differences or [placeholder])}</ul>
+<h2>Clients that differ</h2><ul class="findings">{_wrap_each("li", differences or [placeholder])}</ul>
 {"".join(_column_section(index, *each) for index, each in enumerate(columns.items()))}"""
 
 

@@ -87,7 +87,7 @@ def describe_omitted_sites(study: Mapping[str, Any]) -> Iterator[str]:
     """Name the sampled sites that an open run has left out because of their columns, for each reason."""
     reasons = {
         "incomplete": "without values in columns that most sites have",
-        "mismatched": "with columns of another kind than at most sites, such as words instead of numbers",
+        "mismatched": "with columns of a different type than at most sites, such as words instead of numbers",
     }
     for key, reason in reasons.items():
         sites = study.get(key)
@@ -100,11 +100,11 @@ def notes(study: Mapping[str, Any]) -> Iterator[str]:
     """Yield the caveats of federated statistics as sentences: absent clients, hidden groups, and noise."""
     if "sampled_from" in study:
         yield (
-            f"These figures are of a sample: {len(study['clients']):,} of {study['sampled_from']:,} sites. "
+            f"These figures are from a sample: {len(study['clients']):,} of {study['sampled_from']:,} sites. "
             "Sites that are often online are more likely to be in it."
         )
     for sites in describe_omitted_sites(study):
-        yield f"These figures leave out {sites}."
+        yield f"These figures exclude {sites}."
     if study["absent"]:
         yield f"Not in these figures, since they did not answer: {', '.join(study['absent'])}."
     if study["min_count"] > 1:
@@ -113,7 +113,7 @@ def notes(study: Mapping[str, Any]) -> Iterator[str]:
             "means that would reveal them. The numbers of missing values are not hidden."
         )
     else:
-        yield "Small groups are not hidden: the least count is 1."
+        yield "Small groups are not hidden: 'min_count' is 1."
     noise = study["noise"]
     if noise:
         yield (
@@ -138,4 +138,4 @@ def notes(study: Mapping[str, Any]) -> Iterator[str]:
     if len(silent) == 1:
         yield f"The figures of {silent[0]} follow from the totals and those of the other clients."
     if study["secure"]:
-        yield "The totals are secure sums."
+        yield "The totals were computed with secure aggregation."

@@ -166,7 +166,7 @@ def _why_actor_is_needed(trainer: RoleBuilder) -> str:
     """Return why the user's code needs an actor for a client's role, or ""."""
     assert trainer.role_class is not None
     if may_be_edited(trainer.role_class):  # stacks would skip its code, and it may keep a borrowed model
-        return "is a trainer of your own"
+        return "is a custom trainer"
     from roleml.library.models.own_code import OwnCode  # these need NumPy
     from roleml.library.updates.pipeline import STEPS, read_steps
 
@@ -253,7 +253,7 @@ def _objections_of_run(experiment: Experiment, broker: str) -> Iterator[str]:
     if not broker.startswith("embedded:") and not experiment.remote_workers:
         yield "other programs may use the clients through the broker"
     if with_released_names(experiment.conductor) != DEFAULT_CONDUCTOR:
-        yield "a Conductor of your own may call single clients"
+        yield "a custom Conductor may call single clients"
     for key in filter(experiment.actor.get, (*_KEYS_THAT_NEED_ACTORS, "element_preset")):
         yield f"the actors have the key {key!r}"
 

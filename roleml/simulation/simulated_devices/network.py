@@ -14,7 +14,16 @@ from roleml.messaging.embedded import copy_for_delivery
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport, report_end
-from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, OFFLINE, UPLOADING, Note, Step, Steps
+from roleml.shared.accounting.notes import (
+    DOWNLOADING,
+    IN_TRANSIT,
+    MEASUREMENT,
+    OFFLINE,
+    UPLOADING,
+    Note,
+    Step,
+    Steps,
+)
 from roleml.simulation.simulated_devices.device import Device
 from roleml.simulation.simulated_devices.outages import VisibleOutages
 from roleml.simulation.simulated_devices.timeline import Timeline
@@ -87,7 +96,7 @@ class _Pipe:
             for envelope in envelopes:
                 self._record_arrival_time(envelope, now_s, due_s)
             if note is not None and now_s < due_s < math.inf:
-                steps = self._transfer_steps(now_s, due_s, envelopes[0].channel)
+                steps = self._transfer_steps(now_s, self._free_s, due_s, envelopes[0].channel)
                 envelopes = [_with_transfer(envelope, steps) for envelope in envelopes]
             self._waiting.append(partial(deliver, list(envelopes)))
             self._timeline.at(due_s, self._deliver_oldest)
@@ -126,8 +135,11 @@ class _Pipe:
                 return
             deliver()
 
-    def _transfer_steps(self, begin_s: float, end_s: float, channel: str) -> Steps:
-        """Divide a message's time in this pipe into the device's outages, and the transfer between them."""
+    def _transfer_steps(self, begin_s: float, end_s: float, due_s: float, channel: str) -> Steps:
+        """Divide a message's time in this pipe into its transfer, the device's outages, and the latency.
+
+        The transfer ends at `end_s`, and the message arrives at `due_s`.
+        """
         seconds: list[float] = []  # alternately online and offline
         for down_s, up_s in self._device.online.outages(begin_s, end_s):
             seconds += [down_s - begin_s, up_s - down_s]
@@ -136,9 +148,9 @@ class _Pipe:
         rest = seconds[2 * _MOST_OUTAGES :]
         seconds[2 * _MOST_OUTAGES :] = [sum(rest[::2]), sum(rest[1::2])]
         phases = (self._phase, OFFLINE)
-        return tuple(
-            Step(self._actor, phases[i % 2], each, channel) for i, each in enumerate(seconds) if each > 0
-        )
+        steps = [Step(self._actor, phases[i % 2], each, channel) for i, each in enumerate(seconds)]
+        steps.append(Step(self._actor, IN_TRANSIT, due_s - end_s, channel))
+        return tuple(step for step in steps if step.seconds > 0)
 
     def _reserve_transfer(self, nbytes: int) -> float:
         """Occupy the pipe for a transfer of `nbytes` after the earlier ones, and return its arrival time."""

@@ -21,7 +21,7 @@ def refuse_test_metric(metric: str | None) -> None:
     """Raise CommandError if settings would be chosen on the test data."""
     if metric is not None and is_test(metric):
         better = metric.replace("test_", "val_", 1)
-        raise CommandError(f"settings that are chosen by {metric} look better than they are; write {better}")
+        raise CommandError(f"settings selected by {metric} look better than they are; write {better}")
 
 
 def best_of(comparison: Comparison, wanted: str | None) -> str | None:

@@ -43,7 +43,9 @@ def resolve_auto_workers(experiment: Experiment) -> tuple[Experiment, str]:
         obstacle = prepare_for_fork()
         if obstacle is not None:
             count = 1
-            reason = f"only forked workers pay on {cores()} cores, and forking is ruled out: {obstacle}"
+            reason = (
+                f"only forked workers are worthwhile on {cores()} cores, and forking is ruled out: {obstacle}"
+            )
     return experiment.changed(workers=count), reason
 
 

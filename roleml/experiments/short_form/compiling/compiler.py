@@ -292,7 +292,7 @@ def _baseline_options(
             "baselines", f"would reveal each client's scores, which the {what}; remove one of them"
         )
     if plan.options.script or "test" not in data.parts:
-        raise option_error("baselines", "needs a 'model' without 'script', and a test part at the clients")
+        raise option_error("baselines", "needs a 'model' without 'script', and a test set at the clients")
     if any(is_on_demand(each) and needs_function(each) for each in (epochs, value_at(schedules, "lr"))):
         raise option_error(
             "baselines",

@@ -51,7 +51,7 @@ def evaluation_options(
             "train on all samples with 'test: 0' and 'validation: 0', or test in a 'script'"
         )
     if "validation" not in data.parts or (not data.are_here and not clients_may_evaluate):
-        plan.refuse({"metric", "patience"}, "without a validation part to choose the model")
+        plan.refuse({"metric", "patience"}, "without a validation set to select the best model")
         if options.validate_every > 1 and (needs_clients or not has_held_out_data):
             plan.refuse({"validate_every"}, "in a run that does not measure its rounds")
         metric = None

@@ -31,7 +31,7 @@ def unused_options_note(options: Mapping[str, Any]) -> str:
     ]
     if not unused:
         return ""
-    return f"a test trains nothing, so it does not use {', '.join(unused)}"
+    return f"an evaluation trains nothing, so it does not use {', '.join(unused)}"
 
 
 def compile_test(plan: PlanOptions, decisions: Decisions) -> tuple[Config, Description]:
@@ -45,7 +45,7 @@ def compile_test(plan: PlanOptions, decisions: Decisions) -> tuple[Config, Descr
     updates = steps_of(plan, of_changes=False)
     updates = [step for step in updates if read_steps([step])[0].name == "secure-sum"]
     if plan.options.updates and not updates:
-        raise option_error("updates", "has no effect on a test, except for secure-sum; remove it")
+        raise option_error("updates", "has no effect on an evaluation, except for secure-sum; remove it")
     if updates and data.clients < 2:
         raise option_error("updates", "has secure-sum, which needs two clients; add 'clients', or remove it")
     common = {"scores": list(decisions.scores), "updates": updates}

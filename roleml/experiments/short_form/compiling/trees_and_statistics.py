@@ -127,7 +127,7 @@ def _tree_roles(plan: PlanOptions, decisions: Decisions, update_options: Config)
             max(privacy_options), "is for networks, and trees have no noise; try 'updates: secure-sum'"
         )
     if "validation" not in decisions.facts.parts:
-        plan.refuse({"metric", "patience"}, "without a validation part to choose the model")
+        plan.refuse({"metric", "patience"}, "without a validation set to select the best model")
     if is_schedule(plan.options.lr):
         raise option_error("lr", "is a schedule, and trees keep one rate; write a number")
     assert decisions.model is not None

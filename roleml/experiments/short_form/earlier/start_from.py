@@ -90,7 +90,7 @@ class EarlierModel:
                 advice = (
                     f"with '{name}: {learnt}'; write that too" if learnt else f"without {name!r}; remove it"
                 )
-                raise option_error("start_from", f"has a model that has learnt {advice}")
+                raise option_error("start_from", f"has a model that was trained {advice}")
 
         # 1. Data whose schema the user has fixed can only be compared.
         if isinstance(with_objects(user_options["source"]), Data) or user_options.get("schema"):
@@ -121,7 +121,10 @@ class EarlierModel:
             if not self._has_fitting_target(with_model_task):
                 return self._options_for_other_task(options, guessed.schema)
             if guessed.targets.y.ndim == 1:
-                self._warn(f"has learnt {self.schema.task}, so the target is read for it; else set 'task'")
+                self._warn(
+                    f"was trained for {self.schema.task}, so the target is read for that task. To change "
+                    "that, set 'task'"
+                )
 
         # 5. Give the data the model's schema, unless they get the same one anyway.
         if with_model_task is None:  # without a schema, RoleML may not find the target or a column's type
@@ -199,12 +202,13 @@ class EarlierModel:
                 self._matcher.warn_of_unused_columns(data_schema.inputs)
                 return with_model_schema
         if has_other_target and self.schema.target:
-            self._warn(f"has learnt to predict {model_target}, not {data_target}")
+            self._warn(f"was trained to predict {model_target}, not {data_target}")
         schema = self._matcher.match_inputs_and_target(data_schema, may_add_classes=has_loss)
         if options.get("classes") and list(map(name_of, listed(options["classes"]))) != schema.classes:
             raise option_error(
                 "classes",
-                f"differ from those of the model of 'start_from', {some(schema.classes)}; remove this option",
+                f"differ from the classes of the 'start_from' model, {some(schema.classes)}; remove this "
+                "option",
             )
         return {**options, "schema": schema.to_dict()}
 
@@ -218,7 +222,9 @@ class EarlierModel:
         are_numbers = classes == list(map(str, range(len(classes))))
         is_renamed = self.schema.task == "classification" and not are_numbers
         if self.schema.inputs or self.schema.mean or is_renamed:
-            self._warn("has learnt with other scales or numbers of classes, and raw batches stay as they are")
+            self._warn(
+                "was trained with other scales or numbers of classes, and raw batches stay as they are"
+            )
         lacks_classes = data_schema.task == self.schema.task == "classification" and len(
             data_schema.classes
         ) < len(classes)
@@ -228,7 +234,7 @@ class EarlierModel:
 
     def _options_for_other_task(self, options: Mapping[str, Any], data_schema: Schema) -> dict[str, Any]:
         """Warn that the task changes, and return data options that keep only the saved model's inputs."""
-        self._warn(f"has learnt {self.schema.task}, not {data_schema.task}")
+        self._warn(f"was trained for {self.schema.task}, not {data_schema.task}")
         return {**options, "schema": self._matcher.match_inputs(data_schema).to_dict()}
 
     def _warn(self, text: str) -> None:
@@ -251,12 +257,12 @@ class EarlierModel:
                 options[name] = earlier
             elif user_options.get(name, earlier) != earlier:
                 value = user_options[name]
-                self._warn(f"has learnt with {name}={earlier}, so it gets other numbers with {value}")
+                self._warn(f"was trained with {name}={earlier}, so it gets different inputs with {value}")
         transforms = as_plain(user_options.get("transforms"))
         if isinstance(transforms, Mapping):
             transforms = transforms.get("test")
         if self._options.get("transforms") and not transforms:
-            self._warn("has learnt with 'transforms'; pass them again")
+            self._warn("was trained with 'transforms'; pass them again")
         return options
 
 

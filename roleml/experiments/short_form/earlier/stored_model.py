@@ -45,7 +45,9 @@ class StoredModel:
         except ValueError as error:
             raise option_error("start_from", f"has a damaged {folder / PREDICTOR}: {error}") from error
         except OSError as error:
-            text = f"is {place}, which has no readable {PREDICTOR}; name the folder of a finished training"
+            text = (
+                f"is {place}, which has no readable {PREDICTOR}; name the folder of a finished training run"
+            )
             raise option_error("start_from", text) from error
         if not isinstance(description, dict) or not description.keys() >= {"model", "options"}:
             raise option_error("start_from", f"has a damaged {folder / PREDICTOR}")

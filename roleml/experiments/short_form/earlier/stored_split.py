@@ -119,8 +119,8 @@ def _report_changed_samples(data: Data, reading: Mapping[str, Any]) -> None:
         ValueError: the test split could have samples that the run has trained on. If the option
             `data` is a function, this is only a warning, since it may generate new samples in each call.
     """
-    changed = "the samples or their order differ from those with which the run began"
-    leak = "its test part may have samples that it has trained on"
+    changed = "the samples or their order changed since the run began"
+    leak = "its test set may have samples that it has trained on"
     remedy = "If your program shuffles or splits the data, give it a seed"
     held_out_files = [reading[part] for part in ("validation", "test") if type(reading.get(part)) is str]
     if held_out_files:  # the settings have no checksum of these

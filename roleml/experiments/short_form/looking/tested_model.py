@@ -35,7 +35,9 @@ def tested_model(plan: Plan) -> StoredModel:
 def with_stored_preprocessing(plan: Plan) -> Plan:
     """Return a copy of a plan with `test_only` that reads the data as the tested model's own run did."""
     refused = [name for name, field in TRAINING.fields.items() if field.option.in_tests == "refused"]
-    plan.refuse(refused, "on a test, which gives exact scores on all rows, with the model's own schema")
+    plan.refuse(
+        refused, "on an evaluation, which gives exact scores on all rows, with the model's own schema"
+    )
     stored = tested_model(plan)
     options = stored.data_options(plan.given) | {"validation": 0}
     if plan.options.group is None:  # groups need two parts, which the test joins again
@@ -84,7 +86,7 @@ def _restored_model(plan: Plan, stored: StoredModel) -> ModelChoice:
         return ModelChoice(SAVED_TREES, {})
     if stored.description.get("partial"):
         raise ValueError(
-            "the run has only a part of a model, since its clients have kept the rest; to test a personal "
+            "the run has only part of a model, since its clients kept the rest; to test a personal "
             "model, score the results of run.for_client(NAME).predict, or of 'roleml predict --client NAME'"
         )
     model = with_objects(plan.located(options.model))
