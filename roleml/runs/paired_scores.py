@@ -41,7 +41,7 @@ class PairedScores:
 
     def __str__(self) -> str:
         text = (
-            f"{self.metric} {format_number(self.new)} vs. {format_number(self.in_use)} for the model "
+            f"{self.metric} {format_number(self.new)} against {format_number(self.in_use)} for the model "
             f"in use, on {counted(self.samples, 'sample')}"
         )
         if self.interval is None:
