@@ -163,8 +163,12 @@ SHOWN = {
 }
 #: Patterns that the output of a page's commands must contain.
 PRINTS = {
-    "quickstart.md": [r"result +accuracy 0\.9", r"2 classes \(apple, banana\)", r"result +accuracy 1\.0"],
-    "data-and-clients.md": [r"result +accuracy (0\.9|1\.0)"],
+    "quickstart.md": [
+        r"result +test accuracy 0\.9",
+        r"2 classes \(apple, banana\)",
+        r"result +test accuracy 1\.0",
+    ],
+    "data-and-clients.md": [r"result +test accuracy (0\.9|1\.0)"],
     "first-roles.md": [r"worker1/worker wants 1, and", r"worker2/worker wants 3, and"],
     "files.md": [r"round 20/20 +accuracy 0\.(8[5-9]|9)"],
     "testing.md": [r"2 passed", r"1 of 2 runs failed"],
@@ -172,7 +176,7 @@ PRINTS = {
     "peers.md": [r"'round': 10, 'total': array\(\[20\., 20\., 20\.\]\)"],
     "library-roles.md": [r"trained on \d+ samples, accuracy 0\.[89]"],
     "plug-into-train.md": [r"round 5/5 +accuracy 0\.9"],
-    "read-a-run.md": [r"client3 decided 4 of 4 rounds: 78 s uploading, 0\.42 s training"],
+    "read-a-run.md": [r"client3 was the slowest client in 4 of 4 rounds: 78 s uploading, 0\.42 s training"],
     "checkpoints.md": [r"round 3/3", r"round 5/5"],
 }
 

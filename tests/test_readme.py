@@ -159,7 +159,7 @@ def test_the_examples_of_the_readme_run_with_only_what_make_demo_installs(tmp_pa
     assert not list(clone.glob(".venv/lib/*/site-packages/torch"))
     assert f"ExecStart={clone}/.venv/" in said
     assert set(shown_output(README, "roleml simulate hello.yaml")) <= set(said.splitlines()), said
-    assert "epsilon 8 is spent" in said
+    assert "epsilon 8 spent" in said
 
 
 @pytest.fixture

@@ -411,7 +411,7 @@ def test_the_graph_of_running_actors_is_drawn(
     assert main(["graph", "--live", "--broker", url, *management]) == 0
     printed = capsys.readouterr()
     assert printed.out.splitlines() == ["server", "  probe  (Probe)"]
-    assert printed.err == "left out client1: it is offline\n"
+    assert printed.err == "skipped client1: it is offline\n"
 
 
 def test_with_a_user_for_each_actor_the_observer_has_one_too(

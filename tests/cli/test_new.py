@@ -17,9 +17,9 @@ from tests.programs import ROOT, run_program
 
 #: The PyTorch template is missing, since it takes longer. Its own test runs it.
 LAST_LINES = {
-    "fl": r"result +accuracy 0\.9",
+    "fl": r"result +test accuracy 0\.9",
     "roles": r"rounds 10, accuracy 0\.9",
-    "architecture": r"own models +accuracy",
+    "architecture": r"local models +accuracy",
     "gossip": r"rounds 6, accuracy 0\.[89]",
     "blank": "2 actors",
 }

@@ -73,7 +73,7 @@ def test_a_sweep_can_be_continued_and_survives_failed_runs(
     assert "lr=3,seed=0 failed; see runs/1/lr=3,seed=0/run.log" in told
     assert "ValueError: diverged" in told
     assert table.splitlines()[1].split()[:3] == ["0.2", "1", "0.4000"]  # the other run
-    assert "left out: runs/1/lr=3,seed=0 (failed" in table
+    assert "skipped: runs/1/lr=3,seed=0 (failed" in table
     assert (folder / "runs" / "1" / "lr=0.2,seed=0" / "report.html").exists()
     assert (folder / "runs" / "1" / "comparison.png").exists()
 

@@ -82,7 +82,7 @@ def test_a_sweep_finds_a_lock_that_is_held_during_a_call(capsys, monkeypatch):
     code, out = sweep(capsys, accounts(fixed=True), "--clock", "virtual", "--seed", str(failed.seed))
     assert (code, out.splitlines()[-1]) == (
         0,
-        "no fault in 1 run; a sweep cannot find races between two blocking points, or faults of RabbitMQ",
+        "no fault in 1 run; a sweep cannot find races between two blocking points, or RabbitMQ faults",
     )
     assert not Path("runs/sweep-app/failed.txt").exists()
 
@@ -94,7 +94,7 @@ def test_a_sweep_finds_a_lost_update_and_its_command_stops_at_a_breakpoint(capsy
     assert code == 1
     assert re.search(r"1 run failed like fixed=False,seed=\d:\n.* the total is 1 instead of 2\n", out)
     assert out.split()[:2] == ["runs", "total"]  # the table of the other run
-    assert "left out" not in out
+    assert "skipped" not in out
     (command,) = commands(out)
     failed = Run.read(Path(command[1]).parent)
 

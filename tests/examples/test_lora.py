@@ -52,7 +52,7 @@ def simulate(name: str, model: str, capsys: Any) -> str:
 
 def test_only_adapters_and_the_last_layer_are_sent_and_saved(capsys: Any) -> None:
     said = simulate("config.yaml", "encoder", capsys)
-    assert float(re.findall(r"result +accuracy ([\d.]+)", said)[0]) > 0.8
+    assert float(re.findall(r"result +test accuracy ([\d.]+)", said)[0]) > 0.8
     saved = load_file("run/model.safetensors")
     assert {"lora_" in name for name in saved} == {True, False}
     assert all("lora_" in name or ".classifier." in name for name in saved)

@@ -98,7 +98,7 @@ WRONG = [
     ({"model": "sklearn.linear_model.SGDClassifier", "model_args": {"loss": "nonsense"}}, "nonsense"),
     ({"model_args": {"depth": 3}}, "'model_args' do not fit the model"),
     ({"model": "trees", "epochs": 2}, "'epochs' has no effect on trees"),
-    ({"validation": 0, "patience": 2}, "'patience' has no effect without a validation part"),
+    ({"validation": 0, "patience": 2}, "'patience' has no effect without a validation set"),
     ({"target": "lable"}, "did you mean 'label'"),
 ]
 

@@ -74,7 +74,7 @@ def test_a_row_of_totals_is_left_out_with_a_warning(
 ) -> None:
     intervals = read_trace(saved(tmp_path, TRACE + row)).intervals
     assert intervals == {"a": [(0, 10), (30, math.inf)], "b": [(5.5, 20)]}
-    assert "has totals, first in line 5, which are left out" in caplog.text
+    assert "has totals, first in line 5, which are ignored" in caplog.text
 
 
 def test_subtotals_between_the_devices_are_left_out(tmp_path: Path) -> None:

@@ -128,7 +128,7 @@ def test_a_run_on_a_growing_log_resumes_with_its_split():
 
     whole = run(range(60), 3)
     run(range(60), 2, checkpoint="saved")
-    with pytest.raises(CommandError, match="the samples or their order differ"):
+    with pytest.raises(CommandError, match="the samples or their order changed"):
         run(range(1, 141), 3, checkpoint="saved", resume=True)
     resumed = run(range(140), 3, checkpoint="saved", resume=True)
     assert resumed.result["test_loss"] == whole.result["test_loss"]

@@ -98,13 +98,13 @@ def assert_last_round_is_not_the_best(run):
 def test_the_weights_are_those_of_a_run_that_stops_at_the_named_round(algorithm):
     run = train(algorithm, ROUNDS)
     assert_last_round_is_not_the_best(run)
-    chosen = named_round(run, "the model of round")
+    chosen = named_round(run, "best model, from round")
     assert chosen < ROUNDS
     stopped = stopped_at(algorithm, chosen)
     if algorithm in ("fedbn", FEDPER, OwnHead):
         assert_equal_clients(run, stopped)
         assert run.result["clients.val_loss"] == run.metrics[chosen - 1]["clients.val_loss"]
-        assert named_round(run, "their test scores are of round") == chosen
+        assert named_round(run, "their test scores are from round") == chosen
     else:
         assert_equal_weights(run, stopped)
         assert run.result["test_loss"] == stopped.result["loss"]
@@ -121,7 +121,9 @@ def test_a_resumed_fedbn_returns_the_layers_of_one_round(options):
     whole = train("fedbn", 4, **options)
     for rounds in (2, 4, 4):
         run = train("fedbn", rounds, checkpoint="saved", resume=True, **options)
-    assert named_round(run, "the model of round") == whole.result["round"] + 1 < whole.metrics[-1]["round"]
+    assert (
+        named_round(run, "best model, from round") == whole.result["round"] + 1 < whole.metrics[-1]["round"]
+    )
     assert_equal_clients(run, whole)
     assert run.result["clients.test_loss"] == whole.result["clients.test_loss"]
 
@@ -246,7 +248,7 @@ def test_ditto_names_the_round_of_its_personal_models_if_another_becomes_the_bes
     promote_an_earlier_round(monkeypatch)
     run = train("ditto", ROUNDS, UNTESTED, test=0)
     assert run.result["round"] == 1
-    assert named_round(run, "personal models are those of round") == 1
+    assert named_round(run, "personal models are from round") == 1
     assert_equal_clients(run, first)
 
 

@@ -58,14 +58,14 @@ def test_a_run_without_noise_anywhere_in_the_chain_leaves_no_guarantee() -> None
         None,
     )
     for text in (str(last), Path("c/report.html").read_text()):
-        assert "has no guarantee, since the earlier run plain had no noise" in text
+        assert "has no DP guarantee, since the earlier run plain did not use DP" in text
 
 
 @pytest.mark.parametrize("file", ["model.npz", "a/other.npz"])
 def test_a_file_of_weights_has_no_guarantee(file: str) -> None:
     shutil.copy(train("a", epsilon=2).folder / "model.npz", file)
     run = train("b", epsilon=1, start_from=file)
-    assert (run.result["model_epsilon"], "no earlier run tells" in str(run)) == (math.inf, True)
+    assert (run.result["model_epsilon"], "no earlier run records" in str(run)) == (math.inf, True)
 
 
 def test_only_runs_that_protect_the_same_unit_add_up() -> None:

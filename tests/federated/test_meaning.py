@@ -98,7 +98,7 @@ def test_other_options_and_bare_weights_get_a_warning(first, caplog):
     train("mlp", TABLE, target="y", start_from=first, rounds=1)  # STILL would warn of unmoved weights
     assert "WARNING" not in caplog.text
     train("mlp", TABLE, target="y", start_from=first, normalize=False, **STILL)
-    assert "has learnt with normalize=True" in caplog.text
+    assert "was trained with normalize=True" in caplog.text
     train("mlp", TABLE, target="y", start_from=shutil.copy("first/model.npz", "weights.npz"), **STILL)
     assert "its columns, classes and scales are not checked" in caplog.text
 
@@ -237,7 +237,7 @@ def test_a_model_keeps_its_columns_for_another_task(caplog):
     earlier = train(module, table[["age", "bmi", "y"]], target="y", rounds=1)
     other = table[["bmi", "age", "risk"]][table.age > 50]
     later = train(module, other, target="risk", scale_target=False, start_from=earlier, **STILL)
-    assert "has learnt classification, not regression" in caplog.text
+    assert "was trained for classification, not regression" in caplog.text
     assert later.predict(table) == pytest.approx(
         earlier.model(torch.tensor(earlier.data.encode(table))).ravel().tolist(), abs=1e-4
     )

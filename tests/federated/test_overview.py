@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -55,38 +56,46 @@ def outcome(result: Any = None, folder: str = "runs/r", warnings: Any = (), **op
     return Outcome(result, 1.0, 0, 0, 0, 0, warnings=warnings, run=run)
 
 
-CHOICE = "; accuracy chooses the model"
-TESTS = "without noise: the server's tests, and the scales and categories of the data"
-FEW = "the noise hides a whole client; with fewer than 100 of them, models learn little"
+CHOICE = "; best model by validation accuracy"
+TESTS = "not covered by DP: the server's scores, and the data's scales and categories"
+FEW = "client-level DP adds so much noise that models learn little with fewer than 100 clients"
 
 
 @pytest.mark.parametrize(
     ("options", "label", "texts"),
     [
-        ({"validation": 0}, "rounds", ["10 of fedavg, each with all clients for 1 epoch"]),
-        ({"per_round": 1, "epochs": 2}, "rounds", [f"10 of fedavg, each with 1 client for 2 epochs{CHOICE}"]),
+        ({"validation": 0}, "method", ["10 rounds of FedAvg, all clients, 1 local epoch"]),
+        (
+            {"per_round": 1, "epochs": 2},
+            "method",
+            [f"10 rounds of FedAvg, 1 client per round, 2 local epochs{CHOICE}"],
+        ),
         (
             {"per_round": 0.5, "patience": 1, "algorithm": {"type": "fedadam"}},
-            "rounds",
-            [f"up to 10 of fedadam, each with 50% of the clients for 1 epoch{CHOICE}"],
+            "method",
+            [f"up to 10 rounds of FedAdam, 50% of the clients per round, 1 local epoch{CHOICE}"],
         ),
-        (SCRIPT, "rounds", ["10 of fedavg, each with all clients"]),
+        (SCRIPT, "method", ["10 rounds of FedAvg, all clients"]),
         (SCRIPT, "own.py", ["runs in a process for each client"]),
         ({**SCRIPT, "data": None}, "clients", ["4, with their own data"]),
         ({"batch_size": 5}, LINEAR, ["3 parameters, batches of 5"]),
         ({"script": "own.py"}, LINEAR, ["3 parameters"]),
         ({"epsilon": 1, "clients": 99}, "note", [STANDARDISED, TESTS, FEW]),
         ({"epsilon": 1, "clients": 100}, "note", [STANDARDISED, TESTS]),
-        ({"model": "trees"}, "rounds", ["100, with summed histograms; loss chooses the model"]),
+        (
+            {"model": "trees"},
+            "method",
+            ["100 rounds of boosting, with summed histograms; best model by validation loss"],
+        ),
         (
             {"model": "trees", "algorithm": "bagging", "validation": 0},
-            "rounds",
-            ["100, with the clients' own trees"],
+            "method",
+            ["100 rounds of boosting, with the clients' local trees"],
         ),
         (
             {"model": "trees", "patience": 2, "metric": "auc"},
-            "rounds",
-            ["up to 100, with summed histograms; auc chooses the model"],
+            "method",
+            ["up to 100 rounds of boosting, with summed histograms; best model by validation auc"],
         ),
         ({"model": "trees"}, "updates", []),
         ({"model": "trees", "updates": "secure-sum"}, "updates", ["secure-sum"]),
@@ -106,8 +115,8 @@ class Undescribed(Architecture):
 def test_an_own_architecture_is_named_and_not_called_fedavg() -> None:
     text = overview(architecture=Undescribed, validation=0).understood
     (line,) = [each for each in text.splitlines() if "Undescribed" in each]
-    assert line.endswith("an architecture of your own")
-    assert lines(text, "rounds") == ["10, each with all clients for 1 epoch"]
+    assert line.endswith("your custom architecture")
+    assert lines(text, "method") == ["10 rounds, all clients, 1 local epoch"]
 
 
 def test_trees_show_their_depth_their_rate_and_unusual_options() -> None:
@@ -145,12 +154,12 @@ def test_a_metric_that_nobody_will_measure_is_refused(options: Any, error: str) 
 
 def test_the_result_is_that_of_the_most_independent_part() -> None:
     expected = {
-        "test_a": ("test", "server", "the test part"),
-        "clients.test_a": ("test", "clients", "the clients' test parts"),
-        "val_a": ("validation", "server", "the validation part"),
-        "clients.val_a": ("validation", "clients", "the clients' validation parts"),
-        "a": (None, "server", "the test part"),
-        "clients.a": (None, "clients", "the clients' test parts"),
+        "test_a": ("test", "server", "test {}"),
+        "clients.test_a": ("test", "clients", "{} on the clients' test sets"),
+        "val_a": ("validation", "server", "validation {}"),
+        "clients.val_a": ("validation", "clients", "{} on the clients' validation sets"),
+        "a": (None, "server", "test {}"),
+        "clients.a": (None, "clients", "{} on the clients' test sets"),
     }
     summary = overview().summary
     result = {name: number / 10 for number, name in enumerate(expected, 1)}
@@ -159,21 +168,21 @@ def test_the_result_is_that_of_the_most_independent_part() -> None:
         scores = finished.stored.result.scores
         value = result.pop(name)
         assert (scores.basis, scores.headline.main) == ((part, place), {"a": Score(value)})
-        assert lines(summary(finished), "result") == [f"a {value:.3f} on {where}, with the last model"]
-    assert lines(summary(outcome()), "result") == ["not tested, with the last model"]
+        assert lines(summary(finished), "result") == [where.format(f"a {value:.3f}") + " (last model)"]
+    assert lines(summary(outcome()), "result") == ["not evaluated (last model)"]
 
 
 def test_numbers_have_the_digits_that_matter() -> None:
     result = {"a": 1000.0, "b": 999.5, "c": 0.01, "d": 0.001234, "e.q1": 1.0, "epsilon": 1.2345, "round": 2}
     text = overview().summary(outcome(result))
     numbers = "a 1,000, b 999.500, c 0.010, d 0.00123"
-    assert lines(text, "result") == [f"{numbers} on the test part, with the model of round 3"]
-    assert lines(text, "privacy") == ["epsilon 1.23 is spent"]
+    assert lines(text, "result") == [f"test {numbers} (best model, from round 3)"]
+    assert lines(text, "privacy") == ["epsilon 1.23 spent"]
 
 
 @pytest.mark.parametrize(
     ("options", "where"),
-    [({}, "on their own data"), (SCRIPT, "in their last answers")],
+    [({}, "on their local data"), (SCRIPT, "as last reported")],
     ids=["model", "script"],
 )
 def test_the_spread_is_that_of_the_main_metric_on_the_test_part(options: Any, where: str) -> None:
@@ -218,8 +227,19 @@ def test_a_run_says_how_to_continue_unless_its_budget_is_spent(options: Any, com
     assert lines(overview(**options).summary(outcome(), command), "continue") == [line] * bool(line)
 
 
+@pytest.mark.parametrize(("verbose", "hints"), [(False, []), (True, ["actors", "continue", "compare"])])
+def test_a_quick_run_past_its_best_round_gets_hints_only_on_request(verbose: bool, hints: list[str]) -> None:
+    shown = overview()
+    shown.verbose = verbose
+    finished = replace(outcome({"test_accuracy": 0.9, "round": 2}), why_separate="of a reason")
+    labels = [line.split()[0] for line in shown.summary(finished).splitlines()]
+    assert [label for label in labels if label in ("actors", "continue", "compare")] == hints
+
+
 def test_the_summary_has_five_warnings_and_the_folder_to_compare() -> None:
-    summary = overview().summary
+    verbose = overview()
+    verbose.verbose = True
+    summary = verbose.summary
     text = summary(outcome(warnings=list("abcdef")))
     assert (lines(text, "warning"), lines(text, "compare")) == (list("abcde"), ["roleml compare runs"])
     assert lines(summary(outcome(folder="my run")), "compare") == ["roleml compare 'my run' OTHER_RUN"]

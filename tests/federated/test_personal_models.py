@@ -155,7 +155,7 @@ def test_a_run_with_noise_says_that_it_stores_no_personal_models(algorithm):
 @pytest.mark.parametrize("algorithm", [keeping("head"), "ditto"])
 def test_start_from_says_that_the_personal_models_begin_anew(algorithm, caplog, capsys):
     first = train(algorithm, rounds=1)
-    assert "personal models would begin anew" in capsys.readouterr().out
+    assert "personal models would restart from scratch" in capsys.readouterr().out
     for resume in (False, True):
         caplog.clear()
         train(algorithm, rounds=1 + resume, start_from=first, checkpoint="saved", resume=resume, quiet=True)
@@ -234,7 +234,9 @@ def test_without_a_declaration_the_server_chooses_the_round_and_the_personal_mod
         plain.result["test_loss"],
     )
     assert run.result["clients.test_loss"] == loss_of_own_models(run, "test")
-    assert "the clients' models and their test scores are of the last round, 2" in " ".join(str(run).split())
+    assert "the personal models and their test scores are from the last round, 2" in " ".join(
+        str(run).split()
+    )
     assert "client='east'" in str(run)
 
 

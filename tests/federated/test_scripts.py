@@ -104,7 +104,7 @@ def test_each_process_ends_with_the_weighted_mean(updates: str | None) -> None:
     assert run.model["w"].tolist() == [6, 6]
     assert [np.load(file).tolist() for file in Path().glob("end-*")] == [[6, 6]] * 2
     assert [row["clients.loss"] for row in run.metrics] == [0.75, 0.75]
-    assert "loss in their last answers: best 0, median 0.500, worst 1.000" in str(run)
+    assert "loss as last reported: best 0, median 0.500, worst 1.000" in str(run)
 
 
 @pytest.mark.slow

@@ -112,7 +112,7 @@ def test_an_estimator_of_xgboost_gives_its_options() -> None:
         ({"model_args": {"max_dept": 2}}, "max_depth"),
         ({"model_args": {"subsample": 2}}, "at most 1"),
         ({"metric": "r2"}, "choose from loss, accuracy"),
-        ({"patience": 2, "validation": 0}, "without a validation part"),
+        ({"patience": 2, "validation": 0}, "without a validation set"),
     ],
 )
 def test_options_that_do_not_fit_trees_are_refused(options: Any, text: str) -> None:

@@ -98,7 +98,7 @@ def test_seeded_noise_leaves_no_guarantee_for_its_model_or_a_later_one():
     later = train(rounds=1, epsilon=1, start_from=seeded, clock=None, devices=None, quiet=True)
     for each in (seeded, later):
         assert each.result["model_epsilon"] == math.inf
-        assert "no guarantee, since the noise of the run seeded followed its seed" in str(each)
+        assert "no DP guarantee, since the noise of the run seeded followed its seed" in str(each)
 
 
 def test_slow_devices_on_the_real_clock_suggest_the_virtual_one(capsys):

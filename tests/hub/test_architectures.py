@@ -97,7 +97,7 @@ def test_peers_call_each_other_with_the_logins_of_their_devices(
     assert run.result["distance"] < 1e-6  # a ring of three is complete
     assert run.result["clients.test_accuracy"] > 0.9
     for text in texts:
-        assert "client  samples  alone  together\n" in text
+        assert "client  samples  local  federated\n" in text
         assert "  west-1       50  " in text
     notes = dict(re.findall(r"(?m)^(note|baseline):? +(.*)", texts[0]))
     page = unescape((run.folder / "report.html").read_text(encoding="utf-8"))

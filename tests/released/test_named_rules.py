@@ -95,7 +95,7 @@ def test_a_warning_says_that_sites_store_no_personal_models_under_an_old_hub(
         world.start_all("north")
         algorithm = {"type": "fedbn", "options": {"local": ["bias_1"]}}
         run = federated.train("mlp", "rows.csv", algorithm=algorithm, rounds=1, hub=world.urls["alice"])
-    assert "the sites have stored no personal models" in " ".join(str(run).split())
+    assert "the sites stored no personal models" in " ".join(str(run).split())
     assert not (tmp_path / "roleml-north/models").exists()
 
 

@@ -93,6 +93,6 @@ def test_the_stored_runs_show_the_same_numbers_as_before(package_of, tmp_path: P
     assert today.keys() == before.keys()
     for name, text in before.items():
         texts = [today[name], without_counts(text)]
-        if "A site rests while its row is empty" in today[name]:
+        if "A site is idle while its row is empty" in today[name]:
             texts = [OUTAGES.sub("", each) for each in texts]
         assert numbers_in(texts[0]) == numbers_in(texts[1]), name

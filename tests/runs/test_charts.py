@@ -45,7 +45,7 @@ def test_a_curve_fills_its_chart_and_has_round_ticks() -> None:
     assert ticks(html, "left") == [(0, "2"), (25, "3"), (50, "4"), (75, "5"), (100, "6")]
     assert ticks(html, "top") == [(100, "1"), (75, "1.5"), (50, "2"), (25, "2.5"), (0, "3")]
     assert ('style="left:50.00%;top:100.00%"' in html, '"chosen" d="M1000.0 0' in html) == (True, True)
-    assert words(html.partition('"legend">')[2]) == "chosen model"
+    assert words(html.partition('"legend">')[2]) == "best model"
 
 
 def test_a_single_point_is_in_the_middle_and_the_legend_names_all_that_is_drawn() -> None:
@@ -143,7 +143,7 @@ def test_participation_counts_work_and_missed_rounds(monkeypatch: pytest.MonkeyP
     assert Digester().add(entries).times == (0, 9.5)
     for bars, roles, note in (
         (3, 2, ""),
-        (2, 1, " the last 2 of 3 pieces of work, the 1 busiest of 2 roles."),
+        (2, 1, " the last 2 of 3 work items, the 1 busiest of 2 roles."),
     ):
         monkeypatch.setattr(page, "MOST_BARS", bars)
         monkeypatch.setattr(page, "MOST_ROWS", roles)
@@ -221,7 +221,7 @@ def test_classes_have_a_matrix_of_shares_and_a_row_each(monkeypatch: pytest.Monk
     html = by_class(result)
     assert re.findall(r"--share:(\d+)", html) == ["75", "25", "0", "0"]
     assert words(html).startswith("confusion matrix here 0 1 0 3 1 1 0 0 Rows")
-    assert words(html).endswith("ones. each class here class f1 0 0.5 1 0.25")
+    assert words(html).endswith("ones. per-class scores here class f1 0 0.5 1 0.25")
     monkeypatch.setattr("roleml.runs.report.summary.MOST_CLASSES", 1)
     assert by_class(result).count(">1 more classes") == 2
 

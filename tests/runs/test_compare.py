@@ -121,7 +121,7 @@ def test_a_run_that_only_its_clients_test_has_their_numbers_in_its_row(tmp_path:
     comparison = compare([read_run(both), read_run(devices)], ["test_accuracy"])
     assert [group.final("test_accuracy") for group in comparison.groups] == [(0.5, None), (0.7, None)]
     assert comparison.warnings == [
-        f"the row of {devices} has clients.test_accuracy, which its clients measured"
+        f"the row of {devices} has clients.test_accuracy, as measured by its clients"
     ]
     assert compare([read_run(devices)]).metrics == ["clients.test_accuracy", "clients.val_loss"]
 
@@ -135,7 +135,7 @@ def test_a_mean_of_runs_on_different_devices_has_a_warning(tmp_path: Path, secon
         )
         folder = record(tmp_path / str(seed), {"accuracy": [seed]}, config(0.1, seed))
         runs.append(replace(read_run(folder), run=described))
-    warning = "the runs r0, r1 are in one mean, but had different sites"
+    warning = "the runs r0, r1 are averaged together, but had different sites"
     assert compare(runs).warnings == ([] if second == "north" else [warning])
 
 

@@ -78,9 +78,9 @@ def test_the_code_is_a_column_if_it_differs_or_alone_tells_rows_apart(
 @pytest.mark.parametrize(
     ("seed", "value", "left_out", "warning"),
     [
-        (1, 1.0, ["b (the same settings, seed and numbers as a)"], ""),
+        (1, 1.0, ["b (the same settings, seed and results as a)"], ""),
         (1, 2.0, [], "the runs a, b have the same settings, code and seed"),
-        (2, 1.0, [], "the runs a, b have other seeds, and the same numbers"),
+        (2, 1.0, [], "the runs a, b have different seeds, but the same results"),
         (2, 2.0, [], ""),
         (None, 1.0, [], ""),
     ],

@@ -39,7 +39,7 @@ def own_accuracy(run, part):
 def test_the_first_column_has_the_models_that_the_clients_hold(trained):
     table = runs.compare(trained["gossip"], trained["local"], trained["server"])
     columns = [name for name in re.split(" {2,}", str(table).splitlines()[0]) if "accuracy" in name]
-    assert columns == ["test_accuracy (own models)", "test_accuracy (mean model)"]
+    assert columns == ["test_accuracy (local models)", "test_accuracy (mean model)"]
     for name, row in zip(("gossip", "local", "server"), table.rows(), strict=True):
         run = trained[name]
         mean = run.model.test(run.data.batches("test"))["accuracy"]
@@ -63,7 +63,7 @@ def test_the_own_models_have_a_curve_which_neither_ranks_runs_nor_chooses_the_ro
     assert recorded.ranking_metric() == "val_accuracy"
     assert run.result["round"] == np.argmax([row["val_accuracy"] for row in run.metrics])
     panel = runs.compare(run, trained["server"]).plot(x="samples").axes[0]
-    assert panel.get_ylabel() == "validation accuracy (own models)"
+    assert panel.get_ylabel() == "validation accuracy (local models)"
     assert list(panel.lines[0].get_ydata()) == list(curve.values())
     assert list(panel.lines[0].get_xdata()) == [row["total_samples"] for row in run.metrics]
 

@@ -39,4 +39,4 @@ def test_the_place_stands_only_for_the_differences_that_it_implies(tmp_path, set
 def test_a_mean_of_runs_with_different_data_at_a_site_has_a_warning(tmp_path):
     runs = [recorded(tmp_path / str(n), HUB, seed=n, north="aa", south=f"b{n}") for n in range(2)]
     (warning,) = compare(runs).warnings
-    assert warning.endswith("are in one mean, but had different data at south")
+    assert warning.endswith("are averaged together, but had different data at south")

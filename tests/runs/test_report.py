@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -177,7 +178,7 @@ def test_a_page_with_many_actors_says_what_is_left_out() -> None:
         for i in range(MOST_BARS + 10)
     ]
     text = html(run_of(*entries))
-    assert f"the last {MOST_BARS} of {MOST_BARS + 10} pieces of work" in text
+    assert f"the last {MOST_BARS} of {MOST_BARS + 10} work items" in text
     assert f"the {MOST_ROWS} busiest of {MOST_ROWS + 5} roles" in text
     assert f"mean of {MOST_ROWS + 5}" in text
     assert "t rate was always 0.1." in text
@@ -251,6 +252,19 @@ def test_a_folder_without_a_record_is_refused(
         (tmp_path / "record.jsonl").write_text(content, encoding="utf-8")
     assert main(["report", str(tmp_path)]) == 2
     assert complaint in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_a_terminal_shows_the_reports_path_once(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, is_terminal: bool
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for stream in (sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: is_terminal)
+    assert main(["train", "digits", "--model", "mlp", "--rounds", "1", "-q", "-o", "run"]) == 0
+    out, err = capsys.readouterr()
+    page = str(Path("run", "report.html"))
+    assert (out.count(page), err.splitlines().count(page)) == (1, 0 if is_terminal else 1)
 
 
 def test_a_simulation_is_recorded_with_its_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -46,9 +46,9 @@ def test_the_chosen_model_leads_and_not_the_last(tmp_path: Path) -> None:
     rounds = [round_of(step, accuracy=value) for step, value in enumerate([0.5, 0.875, 0.625], 1)]
     recorded(tmp_path, *rounds, result={"accuracy": 0.875, "round": 1}, settings=settings)
     top = words(tmp_path)
-    assert "The chosen model: round 2 of 3 on the server's test data: digits, part test 0.875 accuracy" in top
+    assert "The best model: round 2 of 3 on the server's test data: digits, part test 0.875 accuracy" in top
     assert "0.625" not in top
-    assert "may be too good." in top
+    assert "may be optimistic." in top
 
 
 def test_the_test_comes_before_the_validation_and_has_its_classes(tmp_path: Path) -> None:
@@ -88,7 +88,7 @@ def test_a_failure_and_gaps_come_before_the_numbers(tmp_path: Path) -> None:
         record.add(round_of(1, loss=0.5))
         record.add_gap("it lacks 3")
     run.end("failed", "<disk> is full")
-    assert "The run failed <disk> is full The record is not whole it lacks 3 The latest" in words(tmp_path)
+    assert "The run failed <disk> is full The record is incomplete it lacks 3 The latest" in words(tmp_path)
 
 
 def test_a_run_that_failed_before_its_record_has_a_report(tmp_path: Path) -> None:

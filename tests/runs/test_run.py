@@ -109,7 +109,7 @@ def test_an_interrupted_run_is_left_out(
     assert [(each.state, each.reason) for each in runs_in()] == [("interrupted", reason)]
     complete = simulate("toy")
     assert [(row["ids"], row["accuracy"]) for row in runs.compare().rows()] == [(complete.id, 0.5)]
-    assert "left out: runs/1 (interrupted" in str(runs.compare())
+    assert "skipped: runs/1 (interrupted" in str(runs.compare())
 
 
 def test_runs_are_listed_and_found_by_id(capsys: pytest.CaptureFixture[str]) -> None:
@@ -148,7 +148,7 @@ def test_runs_are_grouped_by_their_real_settings() -> None:
         ("1", 2, 1.0),
         ("2", 1, 0.5),
     ]
-    assert "the same settings, seed and numbers" in str(table)
+    assert "the same settings, seed and results" in str(table)
     assert "client1 was not heard" in str(table)
 
 
@@ -191,7 +191,7 @@ def test_a_mean_that_is_not_over_seeds_has_a_warning() -> None:
     first, second = simulate("toy"), simulate("toy", "--seed=1")
     assert "warning" not in str(runs.compare())
     shutil.copy(first.folder / "record.jsonl", second.folder)
-    assert f"{first.id}, {second.id} have other seeds, and the same numbers" in str(runs.compare())
+    assert f"{first.id}, {second.id} have different seeds, but the same results" in str(runs.compare())
     third = simulate("toy", "--seed=1")
     assert f"{second.id}, {third.id} have the same settings, code and seed" in runs.compare().to_latex()
 

@@ -57,7 +57,7 @@ def words(page):
 def test_a_report_has_the_real_date_and_simulated_times(capsys):
     run = Reader(record("week", 42 * HOUR_S).folder).read()
     text = words(html(run))
-    for expected in ("began 2026-03-04 05:06:07", "7.0 d simulated in 12.5 s", " 6 d ", "+1d 18:00:00.000"):
+    for expected in ("started 2026-03-04 05:06:07", "7.0 d simulated in 12.5 s", " 6 d ", "+1d 18:00:00.000"):
         assert expected in text
     assert re.search(
         r"mean h\s+longest h\s+total d .*client/trainer\s+4\s+21.000\s+21.000\s+3.50\s+50 %", text
@@ -107,7 +107,7 @@ def test_a_comparison_has_a_fitting_unit(round_s, symbol, plural):
 
 def test_real_and_simulated_times_are_compared_with_a_warning(capsys):
     table = runs.compare([record("one", HOUR_S).folder, record("other", 1, "real").folder])
-    assert "warning: the seconds of one are simulated, and those of the other runs are real" in str(table)
+    assert "warning: the seconds of one are simulated, but the other runs' are real" in str(table)
     assert table.plot(x="seconds").axes[0].get_xlabel() == "real or simulated training time (s)"
     assert main(["runs"]) == 0
     header, *lines = capsys.readouterr().out.splitlines()

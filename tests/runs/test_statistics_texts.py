@@ -96,7 +96,7 @@ def test_a_difference_is_told_with_both_shares(column: Any, change: Any, text: s
         ({}, []),
         ({"absent": ["c", "d"]}, ["Not in these figures, since they did not answer: c, d."]),
         ({"min_count": 2}, ["Groups of fewer than 2 rows are hidden"]),
-        ({"secure": True}, ["The totals are secure sums."]),
+        ({"secure": True}, ["The totals were computed with secure aggregation."]),
         ({"clients": [*"abc"]}, ["Only in the totals, and not compared: c.", "The figures of c follow"]),
         ({"clients": [*"abcdefg"]}, ["Only in the totals, and not compared: c, d, e, f, g."]),
         ({"clients": [*"abcdefgh"]}, ["Only in the totals, and not compared: 6 clients."]),
@@ -123,7 +123,7 @@ def test_the_terminal_shows_a_row_for_each_column_and_then_the_findings(tmp_path
         "",
         "age: b has no values",
         "",
-        "Small groups are not hidden: the least count is 1.",
+        "Small groups are not hidden: 'min_count' is 1.",
     ]
 
 

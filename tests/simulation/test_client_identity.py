@@ -277,7 +277,7 @@ class Initialising(EpochTrainer):
 def test_a_declared_initializer_runs_for_each_client(groups):
     config = configuration()
     config["roles"]["client.*"]["trainer"]["class"] = Initialising
-    assert simulate(config).why_separate == "client1/trainer (Initialising) is a trainer of your own"
+    assert simulate(config).why_separate == "client1/trainer (Initialising) is a custom trainer"
     assert not groups
     assert len(MADE) == CLIENTS
 

@@ -179,7 +179,7 @@ def test_trainers_of_ones_own_outlast_lost_workers_with_their_checkpoints(
     saving = experiment.changed(actor={"checkpoint": str(tmp_path / "saved"), "resume": True})
     run(saving.changed(settings={"rounds": 1}))
     remote = run(saving.changed(settings={"rounds": 5}, remote_workers=2), broker=double_url)
-    assert "is a trainer of your own" in remote.why_separate
+    assert "is a custom trainer" in remote.why_separate
     assert caplog.text.count("the others take over its clients") == 2
     undisturbed = load(tmp_path, LEARNERS)
     assert remote.result == run(undisturbed.changed(settings={"rounds": 5})).result
@@ -227,7 +227,7 @@ def test_a_lost_worker_ends_the_run_if_the_state_of_its_clients_is_lost_too(
     config: str, start: Start, double_url: str, tmp_path: Path
 ) -> None:
     start(DIES_AT="7")
-    reason = r"has left the broker; .* client\d has a model of its own, and the run has no checkpoints"
+    reason = r"has left the broker; .* client\d has a personal model, and the run has no checkpoints"
     with pytest.raises(WorkerEndedError, match=reason):
         run(load(tmp_path, config).changed(remote_workers=1), broker=double_url)
 

@@ -24,8 +24,8 @@ def names_model(metric: str) -> bool:
 
 
 def title_with_model(metric: str) -> str:
-    """Spell out whose model a metric scores: `test_own_loss` becomes "test_loss (own models)"."""
-    for model, label in ((OWN, "own models"), (MEAN_MODEL, "mean model")):
+    """Spell out whose model a metric scores: `test_own_loss` becomes "test_loss (local models)"."""
+    for model, label in ((OWN, "local models"), (MEAN_MODEL, "mean model")):
         if plain_name(metric).startswith(model):
             return f"{metric.replace(model, '', 1)} ({label})"
     return metric

@@ -191,7 +191,7 @@ def test_a_function_with_other_samples_is_called_once_and_gets_a_warning(caplog)
         return calls
 
     assert train_with_step(1, 2) == train_with_step(-1, 4) == [0, 1]
-    assert "its test part may have samples that it has trained on" in caplog.text
+    assert "its test set may have samples that it has trained on" in caplog.text
 
 
 def test_a_changed_option_of_the_data_is_named():

@@ -115,7 +115,7 @@ def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkey
     study = described.statistics.study
     ages = np.concatenate([rows_of(name)[0] for name in study["clients"]])
     assert study["columns"]["age"]["all"]["mean"] == pytest.approx(ages.mean())
-    assert "These figures are of a sample: 3 of 8 sites" in repr(described.statistics)
+    assert "These figures are from a sample: 3 of 8 sites" in repr(described.statistics)
 
     notes = ShownNotes(print)
     found = schema_from_study({**study, "incomplete": {"odd": ["age"]}}, {"target": "readmitted"}, notes)
@@ -136,9 +136,9 @@ def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkey
     assert not run.gaps
 
     summary = " ".join(as_table(summary_lines(run)).split())
-    assert "on the sites' test parts, with the last model" in summary
-    assert "1,000 in the fleet; 4 trained, and 5 tested the model (sample_size 5)" in summary
-    assert "those that are often online weigh more" in summary
+    assert "on the sites' test sets (last model)" in summary
+    assert "1,000 in the fleet; 4 trained, and 5 evaluated the model (sample_size 5)" in summary
+    assert "sites that are often online have more influence" in summary
     assert "offline: 990; RoleML older than 1.1.0: 2" in summary
     assert "sites used 'patients'" in summary
     assert "the rule 'min_count' of some sites" in summary
@@ -156,7 +156,7 @@ def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkey
 def test_a_result_without_a_final_test_says_whose_scores_it_has(tmp_path, monkeypatch):
     run, _ = OpenSites(tmp_path, monkeypatch, keys=False).run_open(training(rounds=1, test=0))
     summary = " ".join(as_table(summary_lines(run)).split())
-    assert "on the validation parts of only the last round's sites, with the last model" in summary
+    assert "on the validation sets of only the last round's sites (last model)" in summary
     assert "2 trained, and 0 tested" in summary
 
 

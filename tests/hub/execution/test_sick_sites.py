@@ -82,7 +82,7 @@ def test_a_continued_run_names_the_column_of_a_new_spike_but_not_its_site(
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({}, "1 site (pi4) with columns of another kind than at most sites"),
+        ({}, "1 site (pi4) with columns of a different type than at most sites"),
         ({"valid": VALID}, "most cells in the column 'age' are not numbers"),
     ],
 )

@@ -99,7 +99,7 @@ def test_baselines_test_three_models_on_the_data_of_each_client():
     assert np.array(table) == pytest.approx(np.array(expected), rel=1e-4)
     means = [found["mean"][kind]["loss"] for kind in kinds]
     assert means == pytest.approx(np.average(expected, axis=0, weights=sizes), rel=1e-4)
-    verdict = f"together is better than alone for {sum(row[1] < row[0] for row in expected)} of 6"
+    verdict = f"federated beats local-only training for {sum(row[1] < row[0] for row in expected)} of 6"
     assert verdict in str(trained)
     assert verdict in (trained.folder / "report.html").read_text(encoding="utf-8")
 

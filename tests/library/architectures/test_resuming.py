@@ -80,5 +80,5 @@ def test_baselines_resume_without_a_warning_about_their_trainers(monkeypatch):
     with pytest.raises(HandlerError, match="the power is off"):
         federated.train("mlp", "digits", **options)
     summary = str(federated.train("mlp", "digits", resume=True, **options))
-    assert "or alone?" in summary
+    assert "vs. local" in summary
     assert "no state of" not in summary

@@ -1,4 +1,4 @@
-"""The summary names the line or the validation that decides a run, with remedies that fit its options."""
+"""The summary names the link or the validation that decides a run, with remedies that fit its options."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from roleml.runs.run import Run as RunMetadata
 from roleml.shared.accounting.notes import MEASUREMENT, Step
 
 OPTIONS = {"model": "mlp", "architecture": "server"}
-LINE = "the line of north decides the rounds"
+LINE = "north's connection is the bottleneck"
 LONGER = "fewer 'rounds' with more 'epochs'"
 DOWNLOADS = "'downloads: int8'"
 
@@ -112,7 +112,7 @@ def test_the_advice_on_downloads_says_what_an_estimator_needs(tmp_path):
 @pytest.mark.posix
 def test_a_linear_fit_is_advised_neither_downloads_nor_epochs(tmp_path):
     run = train_on_slow_downlinks(LogisticRegression(), tmp_path / "run")
-    assert run.result.cost.advice.endswith("decides the rounds")
+    assert run.result.cost.advice.endswith("the bottleneck")
 
 
 @pytest.mark.slow
@@ -132,7 +132,7 @@ def test_a_quick_line_gets_no_advice(step):
     ("phase", "cause", "advice"),
     [
         ("downloading", "downloading", f"{LINE}; try 'validate_every: 3', or {DOWNLOADS}, or {LONGER}"),
-        ("queued", "waiting", "the validation waits for north; try 'validate_every: 3'"),
+        ("queued", "waiting", "validation waits for north; try 'validate_every: 3'"),
     ],
 )
 def test_with_a_quorum_the_site_that_holds_up_the_validation_is_named(decider, phase, cause, advice):
@@ -163,7 +163,7 @@ def validations_after(rounds, phase, seconds):
 
 def test_a_straggler_without_any_update_is_not_shown_as_merely_slow():
     account = StoredAccount(rounds_of(Step("north", "answering", 2)), [])
-    line = "north decided 3 of 3 rounds: 2 s answering"
+    line = "north was the slowest client in 3 of 3 rounds: 2 s answering"
     assert slowest_line(account, without_update={"south"}) == line
     assert slowest_line(account, without_update={"north"}) == f"{line}; it contributed no update"
 
@@ -172,7 +172,7 @@ def test_a_download_is_not_averaged_over_rounds_that_have_kept_their_model():
     rounds = rounds_of(Step("north", "uploading", 7.5))
     rounds[0] = rounds[0]._replace(seconds=12.5, steps=(Step("north", "downloading", 5), *rounds[0].steps))
     assert slowest_line(StoredAccount(rounds, validations_after(rounds, "downloading", 5))) == (
-        "north decided 3 of 3 rounds: 7.5 s uploading, 5 s downloading in 1 of them; "
+        "north was the slowest client in 3 of 3 rounds: 7.5 s uploading, 5 s downloading in 1 of them; "
         "for a validation, 5 s downloading"
     )
 
@@ -189,3 +189,94 @@ def test_a_wait_for_only_the_final_validation_gets_no_advice():
     account = StoredAccount(rounds, validations_after(rounds[-1:], "downloading", 20))
     assert slowest_line(account) == "north held up 1 of 1 validation: 20 s downloading"
     assert not speed_advice(account, OPTIONS | {"validate_every": 5})
+
+
+def account_of(turns):
+    """Return the account of a run in which each round waits for the site whose phases take longest.
+
+    `turns` has the seconds of each site by phase, for each round.
+    """
+    rounds, samples, callees = [], [], {}
+    for number, turn in enumerate(turns, 1):
+        calls = []
+        for site, phases in turn.items():
+            steps = tuple(Step(site, phase, seconds, "train") for phase, seconds in phases.items())
+            calls.append(Period("call", 1000 * number, sum(phases.values()), steps, "server/a", f"{site}/b"))
+            times = callees.setdefault(site, CalleeTimes(channels={"train": CalleeTimes()}))
+            for each in (times, times.channels["train"]):
+                each.add({"calls": 1, "seconds": phases})
+        last = max(calls, key=lambda call: call.seconds)
+        rounds.append(last._replace(kind="round", number=number, sampled=True))
+        samples += calls
+    return StoredAccount(rounds, samples, callees=callees)
+
+
+def sites_with(phase, *rounds):
+    names = ("east", "north", "south", "west")
+    return account_of([{name: {phase: s} for name, s in zip(names, each, strict=True)} for each in rounds])
+
+
+@pytest.mark.parametrize(
+    ("rounds", "is_notable"),
+    [
+        ([(5, 20, 5, 6)] * 3, True),
+        ([(5, 20, 19, 6)] * 3, True),
+        ([(20, 20.5, 20, 19.5)] * 3, False),  # all are equally slow
+        ([(0.005, 0.02, 0.005, 0.006)] * 3, False),  # nobody has noticed
+        ([(5, 30, 5, 5), *[(5, 4, 5, 5)] * 3], False),  # once
+        ([(9, 1, 1, 1), (1, 9, 1, 1), (1, 1, 9, 1), (1, 1, 1, 9)], False),  # by turns
+    ],
+)
+def test_the_summary_names_only_a_client_that_is_consistently_and_notably_slow(rounds, is_notable):
+    account = sites_with("training", *rounds)
+    assert has_notable_straggler(account) == is_notable
+    assert "was the slowest client" in slowest_line(account)  # for the report
+
+
+def test_a_straggler_that_is_absent_is_always_named():
+    account = sites_with("answering", *[(0.01, 0.02, 0.01, 0.01)] * 3)
+    assert has_notable_straggler(account, without_update={"north"})
+    account.callees["west"].unanswered = 3
+    assert has_notable_straggler(account)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "finding", "remark"),
+    [
+        ((2, 20, 10, 2), "north's connection is", "20 s uploading"),
+        ((2, 20, 19, 2), "the connections of north, south are", "; similarly slow: south"),
+        ((19, 20, 19, 19), "the connections of east, north, south and 1 more are", "east, south, west"),
+    ],
+)
+def test_equally_slow_connections_are_named_together(seconds, finding, remark):
+    account = sites_with("uploading", *[seconds] * 3)
+    assert speed_advice(account, OPTIONS).startswith(f"{finding} the bottleneck; try 'updates: int8'")
+    assert slowest_line(account).endswith(remark)
+
+
+def test_no_connection_is_blamed_if_each_round_waits_for_another():
+    account = account_of([{f"site{i}": {"uploading": 10 * 1.2**i}} for i in range(8)])
+    assert speed_advice(account, OPTIONS).startswith("the clients' connections are the bottleneck")
+
+
+@pytest.mark.parametrize(("transfer_s", "compression_helps"), [(1.8, False), (30, True)])
+def test_a_real_transfer_of_a_few_round_trips_is_not_taken_for_low_bandwidth(transfer_s, compression_helps):
+    north = {"downloading": transfer_s, "answering": 0.6, "uploading": transfer_s}
+    advice = speed_advice(account_of([{"north": north, "south": {"answering": 0.1}}] * 3), OPTIONS)
+    assert advice.startswith(LINE)
+    assert advice.endswith(LONGER)
+    assert ("int8" in advice, "mostly latency" in advice) == (compression_helps, not compression_helps)
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_a_distant_client_with_a_small_model_is_not_advised_to_compress(tmp_path):
+    devices = {"client2": {"latency_ms": 2000, "up_mbps": 1}}
+    options = {"clients": 3, "rounds": 2, "devices": devices, "clock": "virtual"}
+    federated.train("mlp", "digits", output=tmp_path / "run", quiet=True, **options)
+    run = Run.read(tmp_path / "run")
+    phases = run.account.callees["client2"].channels["train2"].means()
+    assert phases["in transit"] == pytest.approx(2 * 2.0, abs=0.01)
+    assert phases["uploading"] == pytest.approx(4810 * 4 * 8 / 1e6, rel=0.1)
+    finding = "client2's connection is the bottleneck (mostly latency, not bandwidth)"
+    assert run.result.cost.advice == f"{finding}; try {LONGER}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from itertools import groupby
 
 import pytest
@@ -88,14 +89,17 @@ def test_the_summary_names_the_planted_straggler_and_its_cause(architecture, fau
     }[fault]
     devices = {"client3": {"seconds": {"train2": 1}} | planted, "client.*": {"seconds": {"train2": 5}}}
     outcome = simulate(architecture, clock="virtual", devices=devices)
-    assert f"slowest: client3 decided {line}" in outcome.summary()
+    assert re.search(f"slowest: client3 was the slowest (client )?in {line}", outcome.summary())
 
 
 @pytest.mark.parametrize(
     ("options", "line"),
     [
-        ({"enough": 2}, "client2 decided 2 of 2 rounds: 20 s training; client3 missed 2 of 2 calls"),
-        ({"deadline_s": 35}, "client4 decided 2 of 2 rounds: 35 s without an answer"),
+        (
+            {"enough": 2},
+            "client2 was the slowest client in 2 of 2 rounds: 20 s training; client3 missed 2 of 2 calls",
+        ),
+        ({"deadline_s": 35}, "client4 was the slowest client in 2 of 2 rounds: 35 s without an answer"),
     ],
 )
 def test_a_late_client_decides_a_round_with_a_deadline_but_not_one_with_a_quorum(options, line):
@@ -149,7 +153,7 @@ def test_without_rounds_the_seconds_are_those_of_the_clock_and_no_test_waits_for
     # Updates arrive at 10, 11, 12, 20; 22, 24, 30, 33; 36, 40, 44, 48.
     assert [row["total_seconds"] for row in rounds_of(outcome)] == pytest.approx([20, 33, 48], abs=0.05)
     assert outcome.seconds == pytest.approx(48, abs=0.05)
-    assert "slowest: client1 takes longest for a turn: 48 s without an answer" in outcome.summary()
+    assert "slowest: client1 took longest per update: 48 s without an answer" in outcome.summary()
     # In `async`, 12 updates have arrived, and three further clients have a model.
     assert outcome.total_bytes / MODEL_BYTES == (2 * 12 + 3 if architecture == "async" else 12)
 
@@ -194,7 +198,7 @@ def test_other_channels_and_cancelled_calls_do_not_dilute_the_time_of_a_training
 def test_an_outage_explains_a_missed_deadline():
     devices = {"client3": {"online": [[0, 0.5], [400, None]], "seconds": {"train2": 1}}}
     outcome = simulate("server", clock="virtual", devices=devices, deadline_s=30)
-    assert "client3 decided 2 of 2 rounds: 30 s offline" in outcome.summary()
+    assert "client3 was the slowest client in 2 of 2 rounds: 30 s offline" in outcome.summary()
 
 
 def test_the_cost_of_a_resumed_run_has_the_time_of_all_rounds():
