@@ -19,6 +19,7 @@ from roleml import federated
 from roleml.core.actor import rng_state
 from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import logged_warnings
+from roleml.federated import overview
 from roleml.library.models.torch import training_steps
 from roleml.library.trainers.local_training import LocalTrainer
 from roleml.simulation.groups import lending
@@ -138,8 +139,9 @@ def test_all_ways_in_one_process_give_the_same_weights_or_say_why_not(
     torch.testing.assert_close(weights, expected, rtol=1e-5, atol=1e-5)
     assert not all(map(torch.equal, separate.model.parameters(), example.build().parameters()))
 
+    monkeypatch.setattr(overview, "SLOW_S", 0)  # so that the summary would name separate actors
     grouped = simulate(example)
-    assert "one for each client" not in str(grouped)
+    assert "as a separate actor" not in str(grouped)
     torch.testing.assert_close(grouped.model.state_dict(), weights, rtol=0, atol=0)
 
     if example.obstacle is not None:

@@ -57,7 +57,7 @@ def words(page):
 def test_a_report_has_the_real_date_and_simulated_times(capsys):
     run = Reader(record("week", 42 * HOUR_S).folder).read()
     text = words(html(run))
-    for expected in ("started 2026-03-04 05:06:07", "7.0 d simulated in 12.5 s", " 6 d ", "+1d 18:00:00.000"):
+    for expected in ("began 2026-03-04 05:06:07", "7.0 d simulated in 12.5 s", " 6 d ", "+1d 18:00:00.000"):
         assert expected in text
     assert re.search(
         r"mean h\s+longest h\s+total d .*client/trainer\s+4\s+21.000\s+21.000\s+3.50\s+50 %", text

@@ -141,7 +141,7 @@ def _format_value(value: Value, decimals: int) -> list[str]:
 
 def _footnotes(comparison: Comparison) -> list[str]:
     """Return the lines below a comparison table: the runs that were left out, and the warnings."""
-    left_out = (f"skipped:  {line}" for line in comparison.left_out)
+    left_out = (f"skipped: {line}" for line in comparison.left_out)
     return [printable(line) for line in (*left_out, *(f"warning: {line}" for line in comparison.warnings))]
 
 

@@ -80,13 +80,13 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
 
 
 def _start_time_text(run: Run) -> str:
-    """Return "started" with the real local date and time of the run's start, even with a virtual clock."""
+    """Return "began" with the real local date and time of the run's start, even with a virtual clock."""
     metadata = run.description
     if metadata and metadata.is_virtual:
         began = datetime.fromisoformat(metadata.began).timestamp()
     else:
         began = run.began
-    return time.strftime("started %Y-%m-%d %H:%M:%S", time.localtime(began))
+    return time.strftime("began %Y-%m-%d %H:%M:%S", time.localtime(began))
 
 
 def _duration_texts(run: Run, *, live: bool) -> list[str]:

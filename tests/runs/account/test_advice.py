@@ -9,7 +9,7 @@ from roleml import federated
 from roleml.library.recorder.accounts import Period
 from roleml.runs.account.advice import speed_advice
 from roleml.runs.account.stored import CalleeTimes, StoredAccount
-from roleml.runs.account.stragglers import slowest_line
+from roleml.runs.account.stragglers import has_notable_straggler, slowest_line
 from roleml.runs.place import FLEET_COUNTS
 from roleml.runs.reading.reader import Run
 from roleml.runs.run import Run as RunMetadata
