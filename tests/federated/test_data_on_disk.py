@@ -274,7 +274,7 @@ def test_float_masks_of_different_shapes_are_classes_if_the_task_says_so(height)
 
 def test_a_test_part_that_does_not_fit_fails_before_the_first_round(tmp_path):
     patches = DataLoader([scan(8)] * 16, batch_size=4)
-    with pytest.raises(Exception, match="first batch of the part 'test'"):
+    with pytest.raises(Exception, match="first batch of the test set"):
         weights(patches, nn.Conv2d(1, 2, 1), test=DataLoader([scan(9, channels=3)]), clients=2)
     assert not list(tmp_path.rglob("run.json"))
 

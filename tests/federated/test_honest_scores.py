@@ -23,7 +23,7 @@ from tests.library.data.test_leaks import DAYS, ROWS, VISITS
 
 PATIENTS = VISITS.rename(columns={"key": "patient"}).reset_index(drop=True)
 RARE = ROWS.assign(label=np.where(ROWS.a + ROWS.age / 50 > 2.5, "ill", "well"))
-DOUBT = "may have been trained on the test part"
+DOUBT = "may have been trained on the test set"
 
 
 @pytest.fixture(autouse=True)

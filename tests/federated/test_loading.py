@@ -346,7 +346,7 @@ def test_the_last_run_after_a_refused_or_failed_start_is_explained(capsys: Any) 
     assert "unless they refuse to start" in last()[1]
     train()
     assert main(refused) == 2
-    assert last() == (0, "the model is that of run\n")
+    assert last() == (0, "using the model from run\n")
     Run.begin(Path("second")).end("failed", "no broker")
     code, error = last()
     assert code == 2

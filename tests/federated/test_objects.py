@@ -192,7 +192,7 @@ def test_the_lines_before_the_training_name_each_guess_with_its_option(capsys: A
     said = " ".join(capsys.readouterr().out.split())
     assert "the model gets 0, and the target is 1, 2. To change this, set 'columns' and 'target'" in said
     assert "they have no scores; see 'evaluate'" in said
-    assert "loss chooses the model" in said
+    assert "best model by validation loss" in said
     assert "test_r2" not in run.result
 
 

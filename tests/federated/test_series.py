@@ -249,7 +249,7 @@ def test_start_from_on_grown_files_tests_on_unseen_rows() -> None:
     first = federated.train("mlp", table[100:400], clients=2, **FORECAST)
     assert not may_have_trained(table[100:])
     assert may_have_trained(table[:400])
-    with pytest.raises(ConfigError, match="has learnt with 'window: 12'"):
+    with pytest.raises(ConfigError, match="was trained with 'window: 12'"):
         federated.train("mlp", table, start_from=first, **{**FORECAST, "window": 6})
 
 

@@ -71,7 +71,7 @@ def test_the_summary_has_the_results_of_the_returned_model(capsys: Any) -> None:
     trained = train(SGDClassifier, alpha=1.0)
     said, result = capsys.readouterr().out, trained.model.score(*trained.data.arrays("test"))
     worst, median, best = sorted(trained.model.score(*trained.data.arrays("test", i)) for i in range(3))
-    assert f"result    accuracy {result:.3f}, loss" in said
+    assert f"result    test accuracy {result:.3f}, loss" in said
     assert f"best {best:.3f}, median {median:.3f}, worst {worst:.3f}" in said
     assert Path(re.findall(r"report +(.*)", said)[0]).is_file()
     chosen = trained.model.score(*trained.data.arrays("validation"))
@@ -84,7 +84,7 @@ def test_the_summary_has_the_results_of_the_returned_model(capsys: Any) -> None:
 @pytest.mark.each_value
 def test_the_suggested_commands_continue_and_compare(line: str, more: list[str], capsys: Any) -> None:
     load(SHORT)
-    assert main([*line.split(), *more, "-o", "runs/a"]) == 0
+    assert main([*line.split(), *more, "-o", "runs/a", "-v"]) == 0
     first = capsys.readouterr().out
     for label in ("continue", "compare"):
         assert main(shlex.split(re.findall(rf"{label} +roleml (.*)", first)[0])) == 0
@@ -135,7 +135,7 @@ def test_classes_are_balanced_at_clients_that_lack_some() -> None:
 
 
 def test_without_a_test_part_no_client_is_asked_for_it(caplog: Any) -> None:
-    assert "on the validation part" in str(train(test=0))
+    assert re.search(r"result +validation accuracy", str(train(test=0)))
     assert not [each for each in caplog.records if each.levelname == "WARNING"]
 
 
@@ -148,7 +148,7 @@ def test_an_algorithm_of_ones_own_runs_at_the_clients(workers: int) -> None:
 
     trained = train(SGDClassifier(), algorithm=Mine, validation=0, workers=workers)
     assert trained.model.coef_.tolist() == [[3.0] * 4] * 3
-    assert "with the model of round 3" in str(trained)
+    assert "(best model, from round 3)" in str(trained)
 
 
 def test_small_updates_are_small_and_runs_can_be_compared() -> None:
@@ -343,7 +343,7 @@ def test_lr_reaches_a_function_that_makes_an_estimator() -> None:
 def test_epsilon_says_that_it_does_not_cover_the_scales(capsys: Any) -> None:
     model = make_pipeline(StandardScaler(), SGDClassifier())
     federated.train(model, (X, Y), clients=2, rounds=1, epsilon=8)
-    assert "without noise: the server's tests, and the scales" in capsys.readouterr().out
+    assert "not covered by DP: the server's scores, and the data's scales" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

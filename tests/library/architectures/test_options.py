@@ -74,7 +74,7 @@ def config_of(architecture, **options):
         ("server", {"baselines": True, "epsilon": 8}, "which the noise hides"),
         ("hierarchy", {"baselines": True, "updates": "secure-sum"}, "which the secure sums hide"),
         ("local", {"baselines": True}, "that the clients train together"),
-        ("server", {"baselines": True, "test": 0}, "a test part at the clients"),
+        ("server", {"baselines": True, "test": 0}, "a test set at the clients"),
     ],
 )
 def test_a_wrong_option_is_refused_before_the_run(architecture, options, text):

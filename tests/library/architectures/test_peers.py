@@ -345,7 +345,7 @@ def test_weights_must_name_their_senders():
 
 def test_the_summary_says_what_a_round_of_turns_is(capsys):
     train(PUSH, rounds=1, quiet=False)
-    assert "as many turns as there are peers; a turn trains for 1 epoch" in "".join(capsys.readouterr())
+    assert "as many updates per round as there are peers, 1 local epoch" in "".join(capsys.readouterr())
 
 
 def test_a_subclass_can_change_its_neighbours_in_each_call():

@@ -557,7 +557,7 @@ def test_statistics_leave_out_a_site_that_lacks_a_column_of_most_others(fleet_of
     assert (study["clients"], list(study["columns"])) == ([site(0), site(1), site(2)], ["x"])
     column = study["columns"]["x"]
     assert (column["lacking"], column["all"]["count"], column["all"]["mean"]) == ([], 30, pytest.approx(1))
-    note = "These figures leave out 1 site (site0003) without values in columns that most sites have: 'x'."
+    note = "These figures exclude 1 site (site0003) without values in columns that most sites have: 'x'."
     assert note in notes(study)
 
 
