@@ -134,7 +134,7 @@ def test_a_killed_client_is_offline_within_ten_seconds_with_its_waiting_tasks(
     (row,) = [line for line in text.splitlines() if line.startswith("client1")]
     assert row.split() == ["client1/trainer", "offline", "3"]
     assert "1 of 2 actors online" in text
-    assert "! 3 tasks wait for client1, which is offline" in text
+    assert "! 3 tasks are waiting for client1, which is offline" in text
     assert not any(task._pending.done for task in tasks)
 
 

@@ -119,7 +119,7 @@ def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkey
 
     notes = ShownNotes(print)
     found = schema_from_study({**study, "incomplete": {"odd": ["age"]}}, {"target": "readmitted"}, notes)
-    assert notes.lines[0][1].startswith("the study leaves out 1 site (odd) without values in columns")
+    assert notes.lines[0][1].startswith("the study ignores 1 site (odd) without values in columns")
     options = training(schema=found, rounds=2, updates="secure-sum", scores=["f1"], algorithm="fedadam")
     run, _ = sites.run_open(
         options,
