@@ -175,21 +175,21 @@ class TrainKeywords(TypedDict, total=False):
     horizon: Integer | None
     """the number of rows after a window whose target is forecast."""
     stride: Integer | None
-    """the number of rows from one window to the next; by default 1."""
+    """the number of rows between the starts of two windows; by default 1."""
     series: str | None
     """the column that names each row's series, or 'file'; each series is split in time."""
     reconstruct: bool | None
-    """learn to reconstruct a table's rows or windows; the default of a training with 'target: false'."""
+    """learn to reconstruct a table's rows or windows; the default with 'target: false'."""
     anomalies: str | None
     """a column that marks known anomalies with 1; it is never an input, and the test reports the AUC."""
     anomaly_quantile: Number | None
     """the quantile of a client's validation scores above which it flags an anomaly; by default 0.99."""
     schema: Mapping[str, Any] | None
-    """the classes, columns and scales that all clients use."""
+    """the classes, columns and scaling that all clients use."""
     columns: Sequence[Any] | Array | None
     """the columns or fields that the model gets; by default all others."""
     ignore: Sequence[str] | Array | None
-    """columns to leave out."""
+    """columns to ignore."""
     types: Mapping[str, Any] | None
     """number, date, category or a list of categories, by column."""
     rename: Mapping[Any, Any] | None
@@ -199,11 +199,11 @@ class TrainKeywords(TypedDict, total=False):
     files: str | None
     """the column with the names of image files."""
     header: Integer | None
-    """the line with the names of the columns, from 1; 0 for none."""
+    """the line with the column names, counted from 1; 0 for none."""
     delimiter: str | None
     """the character between the cells of a row."""
     decimal: str | None
-    """the decimal sign: '.' or ','."""
+    """the decimal separator: '.' or ','."""
     dates: str | None
     """day-first or month-first, for dates such as 01/02/2024."""
     encoding: str | None
@@ -211,7 +211,7 @@ class TrainKeywords(TypedDict, total=False):
     missing: Sequence[Any] | Array | None
     """additional markers of a missing value, such as -999."""
     valid: Mapping[str, Any] | None
-    """the valid range by column, as in {temp: [-40, 125]}; other values count as missing. Its flag is
+    """the valid range by column, as in {temp: [-40, 125]}; other values are treated as missing. Its flag is
     --valid-ranges."""
     sheet: str | None
     """the sheet of an Excel workbook."""
@@ -228,12 +228,13 @@ class TrainKeywords(TypedDict, total=False):
     raw: bool | None
     """pass on a dataset's batches as they are, without any preprocessing."""
     ignore_index: Integer | None
-    """the label that is not a class; by default that of the loss."""
+    """the label to ignore; by default the loss function's ignore_index."""
     reader: str | Callable[..., Any] | None
     """your class or function that gets each path of the data, and returns a dataset, a loader, arrays, or a
     pair of them for training and testing."""
     loader_workers: Integer | None
-    """the processes that read a dataset or images for a client; by default its loader's num_workers."""
+    """the number of processes that read a dataset or images for a client; by default its loader's
+    num_workers."""
     reread_streams: bool | None
     """false trains on the stored copy of each stream; by default, each epoch checks it for changes."""
     batch_size: Integer | None
@@ -259,7 +260,7 @@ class TrainKeywords(TypedDict, total=False):
     division: Any
     """your own way to divide the samples: a subclass of Division."""
     normalize: bool | None
-    """scale inputs to mean 0 and deviation 1; default for tables."""
+    """scale inputs to mean 0 and standard deviation 1; default for tables."""
     channel_axis: Integer | None
     """the axis whose entries 'normalize' scales separately; by default 1, and -1 for arrays such as
     (samples, steps, sensors)."""
@@ -277,7 +278,7 @@ class StatisticsKeywords(TypedDict, total=False):
     ranges: Mapping[str, Sequence[Number] | Array] | None
     """the ranges of histograms by column, such as {age: [0, 100]}; others are found from counts."""
     epsilon: Number | None
-    """the privacy budget of a row, which adds noise to all figures."""
+    """the privacy budget for record-level DP, which adds noise to all figures."""
     delta: Number | None
     """the probability with which the guarantee of epsilon may fail (default: 1e-05)."""
     each: bool | None
@@ -303,17 +304,17 @@ class StatisticsKeywords(TypedDict, total=False):
     columns: Sequence[Any] | Array | None
     """the columns to describe; by default all but texts and identifiers."""
     ignore: Sequence[str] | Array | None
-    """columns to leave out."""
+    """columns to ignore."""
     types: Mapping[str, Any] | None
     """number, date, category or a list of categories, by column."""
     rename: Mapping[Any, Any] | None
     """new names of columns and values, as in {Gender: Sex, Sex: {female: F}}."""
     header: Integer | None
-    """the line with the names of the columns, from 1; 0 for none."""
+    """the line with the column names, counted from 1; 0 for none."""
     delimiter: str | None
     """the character between the cells of a row."""
     decimal: str | None
-    """the decimal sign: '.' or ','."""
+    """the decimal separator: '.' or ','."""
     dates: str | None
     """day-first or month-first, for dates such as 01/02/2024."""
     encoding: str | None
@@ -321,7 +322,7 @@ class StatisticsKeywords(TypedDict, total=False):
     missing: Sequence[Any] | Array | None
     """additional markers of a missing value, such as -999."""
     valid: Mapping[str, Any] | None
-    """the valid range by column, as in {temp: [-40, 125]}; other values count as missing. Its flag is
+    """the valid range by column, as in {temp: [-40, 125]}; other values are treated as missing. Its flag is
     --valid-ranges."""
     sheet: str | None
     """the sheet of an Excel workbook."""

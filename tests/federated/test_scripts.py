@@ -150,7 +150,7 @@ def test_scripts_of_torch_and_lightning_give_the_weights_of_the_usual_trainers()
     ("script", "text"),
     [
         (COUNTING, r'(?s)train.py", line 9.*IndexError'),
-        ("print('no loop')", r"train\.py has ended .* it needs a loop"),
+        ("print('no loop')", r"train\.py ended .* it needs a loop"),
     ],
     ids=["error", "no loop"],
 )
