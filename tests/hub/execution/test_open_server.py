@@ -157,7 +157,7 @@ def test_a_result_without_a_final_test_says_whose_scores_it_has(tmp_path, monkey
     run, _ = OpenSites(tmp_path, monkeypatch, keys=False).run_open(training(rounds=1, test=0))
     summary = " ".join(as_table(summary_lines(run)).split())
     assert "on the validation sets of only the last round's sites (last model)" in summary
-    assert "2 trained, and 0 tested" in summary
+    assert "2 trained, and 0 evaluated" in summary
 
 
 def test_async_with_record_level_dp_gets_no_scores(tmp_path, monkeypatch):

@@ -162,8 +162,8 @@ class EarlierModel:
         """Add a warning if the new data have other columns, classes or scaling than the saved model."""
         if not self._has_same_schema(data_schema):
             self.warnings.append(
-                "these data have other columns, classes or scales than the model of 'start_from', so it "
-                "gets other numbers; pass the source itself, without 'read' and 'schema'"
+                "these data have other columns, classes or scales than the model of 'start_from', so it gets "
+                "different inputs; pass the source itself, without 'read' and 'schema'"
             )
 
     def _suggests_other_task(self, data_schema: Schema, options: Mapping[str, Any]) -> bool:
