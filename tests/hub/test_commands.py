@@ -149,6 +149,8 @@ def test_watch_prints_each_change_once_and_then_the_result(
     hub.states = [QUEUED, QUEUED, usual, replace(usual, seconds=9), OFFLINE, OFFLINE, away, FINISHED]
     assert main(command) == 0
     lines = capsys.readouterr().err.splitlines()
+    if command[0] == "submit":
+        assert lines.pop(0) == "submitted as run 7; watching it"
     assert lines[:6] == [
         "queued",
         "running  round 1/2  1 of 1 site  0:00",

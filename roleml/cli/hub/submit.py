@@ -97,6 +97,7 @@ def run_submit(arguments: argparse.Namespace) -> int:
             print(number, flush=True)
             notes.send_to_hub(client, number)
             if arguments.watch:
+                say(f"submitted as run {number}; watching it")
                 return _watch_until_result(client, number)
             view = client.wait(number, lambda view: not view.undecided, ANSWER_S)
     state, *refusals = state_and_refusals(view)
