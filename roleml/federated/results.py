@@ -42,7 +42,7 @@ class Trained(Predictor):
         self.caveats = list(outcome.stored.caveats)
         """The limits of the scores, such as a class that was not tested. `str` gives their sentences."""
         self.before = overview.before
-        """The metrics of a language model on the test part, before a simulated training."""
+        """The metrics of a language model on the test set, before a simulated training."""
         self.data = overview.plan.data
         """The data, with their `schema`, or None on real sites. `data.encode` converts new samples."""
         self._summary = overview.summary(outcome)
