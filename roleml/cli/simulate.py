@@ -12,7 +12,7 @@ from roleml.cli.launch import add_checkpoints, broker_url, checkpoints_of, chose
 from roleml.cli.watching import add_recording, add_tracking, write_report
 from roleml.hosting.foreground import NO_BROKER, ending, tell
 from roleml.shared.interruptions import Interruption, StopSignals
-from roleml.shared.output import fitted
+from roleml.shared.output import fitted, print_path, streams_are_merged
 from roleml.shared.shell import join_words
 from roleml.shared.usage import CommandError
 
@@ -213,19 +213,18 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
             with suppress(OSError):  # such as the full disk that has ended the run
                 write_report(front_end.shown_folder)
             return code
-        # Scripts read the report's path from stderr. On a terminal, the summary below already shows it.
-        has_summary = experiment.short is not None and not arguments.json
-        is_repeated = has_summary and sys.stdout.isatty() and sys.stderr.isatty()
-        if front_end.shown_folder is not None and not is_repeated:
-            print(front_end.shown_folder / PAGE, file=sys.stderr)
         if arguments.json:
-            print(outcome.to_json())
+            text = outcome.to_json()
         elif experiment.short is None:
-            print(summaries.summary(outcome))
+            text = summaries.summary(outcome)
         else:
-            print(
-                fitted(summaries.summary(outcome, join_words(["roleml", *arguments.words_given])), sys.stdout)
+            text = fitted(
+                summaries.summary(outcome, join_words(["roleml", *arguments.words_given])), sys.stdout
             )
+        shows_report = not arguments.json and PAGE in text
+        if front_end.shown_folder is not None and not (shows_report and streams_are_merged()):
+            print_path("report", front_end.shown_folder / PAGE)
+        print(text)
     return 0
 
 

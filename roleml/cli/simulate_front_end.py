@@ -8,13 +8,14 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 from roleml.cli.watching import announce, watching
+from roleml.core.logs import logged_warnings
 from roleml.experiments.datasets import data_summaries, first_lines
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.validation import require_valid, validate
 from roleml.runs.run import Run
 from roleml.shared.interruptions import StopSignals
-from roleml.shared.output import fitted
+from roleml.shared.output import fitted, streams_are_merged
 from roleml.simulation import command_line
 from roleml.simulation.front_end import FrontEnd, Summaries
 
@@ -28,6 +29,7 @@ class CommandFrontEnd(FrontEnd[Summaries]):
         self._signals = signals
         #: the folder of the run, as the user should type it
         self.shown_folder: Path | None = None
+        self._warnings_on_screen: list[str] = []
 
     def validate(self, experiment: Experiment) -> Summaries:
         output = self._arguments.output
@@ -36,6 +38,7 @@ class CommandFrontEnd(FrontEnd[Summaries]):
 
             overview = overview_of(validate(experiment, output), output)
             overview.verbose = self._arguments.verbose
+            overview.warnings_on_screen = self._warnings_on_screen
             return overview
         experiment = require_valid(experiment.with_resumed_run(output))
         if not self.quiet:
@@ -65,6 +68,8 @@ class CommandFrontEnd(FrontEnd[Summaries]):
                 say=self.say,
             )
         self._signals.hold()  # the run is complete, and only its report is left
+        if streams_are_merged() and "log_console_level" not in experiment.actor:
+            self._warnings_on_screen.extend(logged_warnings.texts())
         return outcome
 
     def say(self, text: str) -> None:

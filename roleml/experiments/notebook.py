@@ -9,7 +9,7 @@ from html import escape
 from pathlib import Path
 from typing import Any
 
-from roleml.library.recorder.progress import MOST_METRICS, OnProgress, Progress, clock
+from roleml.library.recorder.progress import MOST_METRICS, OnProgress, Progress, clock, title_of
 from roleml.runs.compare.comparison import main_curves
 from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.folder import holds_run
@@ -70,7 +70,10 @@ def html(progress: Progress) -> str:
             '<div style="background:#8883;border-radius:3px;height:6px;margin:6px 0">'
             f'<div style="background:{BAR};border-radius:3px;height:6px;width:{width:.1f}%"></div></div>'
         )
-    curves = [_sparkline(name, progress.curve(name, MOST_POINTS)) for name in progress.scores[:MOST_METRICS]]
+    curves = [
+        _sparkline(title_of(name), progress.curve(name, MOST_POINTS))
+        for name in progress.scores[:MOST_METRICS]
+    ]
     parts.append(f'<div style="display:flex;flex-wrap:wrap;gap:1.2em">{"".join(curves)}</div>')
     if not progress.finished:
         dots = []
@@ -100,7 +103,9 @@ def run_as_html(summary: str, folder: Path | None) -> str:
     if folder is not None and holds_run(folder):
         run = read_run(folder)
         unit = "round" if run.in_rounds else "step"
-        charts = "".join(_chart(name, unit, list(run.curves[name].items())) for name in main_curves([run]))
+        charts = "".join(
+            _chart(title_of(name), unit, list(run.curves[name].items())) for name in main_curves([run])
+        )
     return (
         f'<div class="{NO_FORMULAS}"><pre style="white-space:pre-wrap">{escape(summary)}</pre>'
         f'<div style="display:flex;flex-wrap:wrap;gap:1.5em">{charts}</div></div>'

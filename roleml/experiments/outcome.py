@@ -128,7 +128,7 @@ class Outcome:
             result = self.stored.result
             lines += [printable(f"caveat: {caveat}") for caveat in result.caveats]
             if result.cost is not None and result.cost.slowest:
-                lines.append(printable(f"slowest: {result.cost.slowest}"))
+                lines.append(printable(f"straggler: {result.cost.slowest}"))
             if result.cost is not None and result.cost.advice:
                 lines.append(printable(f"faster: {result.cost.advice}"))
         if self.workers_note:

@@ -220,7 +220,7 @@ def _next_step_lines(run: Run, has_personal_models: bool) -> Iterator[Line]:
         description = description_in(run.folder)
         model = ", model" if needs_model(description) else ""
         if has_personal_models or description.get(SITES_STORE_MODELS):
-            yield "by site", WHERE_SITES_KEEP_MODELS
+            yield "per site", WHERE_SITES_KEEP_MODELS
         elif SITES_STORE_MODELS in description:
             yield "warning", "the sites stored no personal models, since the hub needs RoleML 1.0.0"
         if not description.get("partial"):

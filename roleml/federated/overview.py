@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import os
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sized
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import cached_property, partial
@@ -54,6 +54,7 @@ from roleml.library.rounds.clients.participation import Participation
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.library.scoring.tally import Tally
 from roleml.library.trees.forest import Forest
+from roleml.library.updates.noise import Noise
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.baseline_guard import caveats_against_baseline
 from roleml.runs.baseline_lines import baseline_of_data
@@ -87,6 +88,10 @@ _PUBLISHED_NAMES = {
     name.lower(): name
     for name in "FedAvg FedAvgM FedProx SCAFFOLD FedNova FedBN Ditto FedAdam FedYogi FedAdagrad".split()
 }
+_NOT_COVERED_FOR_CLIENTS = (
+    "not covered by DP: the scores that the server computes on its held-out data, and the data's scales and "
+    "categories"
+)
 _CANNOT_PREDICT = "the shared model alone cannot predict, since the clients keep part of it"
 
 
@@ -115,7 +120,7 @@ class Overview:
         """True if the clients keep a part of the model."""
         with importing_from([self.plan.folder]):
             self.before = self._test_pretrained()
-            """The metrics of a pretrained model on the test part, before the training."""
+            """The metrics of a pretrained model on the test set, before training."""
             self._lines = list(self._setup_lines())
         self.experiment = self.experiment.with_notes(self._lines)
         self.understood = as_table(self._lines)
@@ -124,6 +129,8 @@ class Overview:
         self._series_lines: list[Line] = []
         self.verbose = False
         """True if the final summary has all hints, such as how to compare the run with others."""
+        self.warnings_on_screen: Collection[str] = ()
+        """The warnings that were logged where the final summary appears. Only a slow run repeats them."""
         self._processor_s_before = time.process_time()
         self.__waiting = WaitingMeter()
         self.__per_class_by_folder: dict[Path, Any] = {}
@@ -232,7 +239,10 @@ class Overview:
             yield _display_name(options.model), ", ".join(self._model_facts(trial))
             if standardised_columns(trial):
                 if trial.schema.reconstructs:
-                    yield "inputs", "each client standardises the numeric columns with its own scales"
+                    yield (
+                        "inputs",
+                        "each client standardises the numeric columns with its local statistics",
+                    )
                 elif options.model == "mlp":  # it has no expectations
                     yield "inputs", "the numeric columns are standardised"
                 else:
@@ -245,9 +255,18 @@ class Overview:
         yield "method", self._describe_rounds()
         yield from self._quorum_lines()
         if self._method.updates:
-            yield "updates", ", ".join(map(str, read_steps(self._method.updates)))
+            yield "updates", _describe_steps(self._method.updates)
         if self._method.downloads:
-            yield "downloads", ", ".join(map(str, read_steps(self._method.downloads)))
+            yield "downloads", _describe_steps(self._method.downloads)
+        yield from self._privacy_lines()
+
+    def _privacy_lines(self) -> Iterator[Line]:
+        """Yield the kind of differential privacy with its budget, and notes on its limits."""
+        plan = self.plan
+        options = plan.options
+        noise = next(
+            (step.arguments for step in read_steps(self._method.updates or ()) if step.cls is Noise), None
+        )
         if options.of == "records":
             yield (
                 "privacy",
@@ -257,10 +276,12 @@ class Overview:
                 "note",
                 "not covered by DP: the validation and test sets, and the data's scales and categories",
             )
-        elif options.epsilon:
+        elif noise is not None:
+            epsilon = f"epsilon {noise['epsilon']:g}" if noise["epsilon"] else "an unlimited epsilon"
+            yield "privacy", f"client-level DP, with {epsilon} and delta {noise['delta']:g}"
             if plan.data is not None:
-                yield "note", "not covered by DP: the server's scores, and the data's scales and categories"
-            if plan.clients < 100:
+                yield "note", _NOT_COVERED_FOR_CLIENTS
+            if options.epsilon and plan.clients < 100:
                 yield (
                     "note",
                     "client-level DP adds so much noise that models learn little with fewer than 100 clients",
@@ -523,7 +544,8 @@ class Overview:
                 "actors",
                 f"each client ran as a separate actor, which is slower, since {outcome.why_separate}",
             )
-        new_warnings = [text for text in outcome.warnings if text not in self._printed_warnings]
+        shown = {*self._printed_warnings, *(() if _is_slow(outcome) else self.warnings_on_screen)}
+        new_warnings = [text for text in outcome.warnings if text not in shown]
         yield from (("warning", text) for text in new_warnings[:5])
 
     def _next_step_lines(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
@@ -542,7 +564,7 @@ class Overview:
         clients = list(stored_clients(outcome.run.folder, self.experiment.notes.clients))
         is_personal = self._validated.has_personal_models or outcome.stored.digest.personal_round is not None
         if clients:
-            yield "by client", f"{clients_file(Path(folder))}, for {some(clients, 3)}"
+            yield "per client", f"{clients_file(Path(folder))} (the models of {some(clients, 3)})"
         elif self._validated.has_personal_models and self._has_noise():
             yield "note", "the run stores no personal models, since DP would not cover them"
         if self.partial:
@@ -687,6 +709,11 @@ def rounds_in(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
         metrics = {name: value for name, value in numbers.items() if name not in ("time", "step")}
         rounds.append({"round": entry["step"], **metrics})
     return rounds
+
+
+def _describe_steps(steps: Sequence[Any]) -> str:
+    """Return the steps of `updates` or `downloads` in words."""
+    return ", then ".join(step.description for step in read_steps(steps))
 
 
 def _is_slow(outcome: Outcome) -> bool:

@@ -131,5 +131,8 @@ def _threshold_lines(calibrations: dict[str, Calibration]) -> list[Line]:
     owner = "the" if OWN in calibrations else "each client's own"
     splits = " or ".join(sorted({"training" if each.split == "train" else each.split for each in stated}))
     origin = f"the {stated[0].quantile:g} quantile of {owner} {splits} scores"
-    text = f"a score above {amount} is an anomaly: {origin}"
-    return [("note", f"{text}. To change it, set 'anomaly_quantile', or 'threshold' when predicting")]
+    text = f"a sample is an anomaly if its score (the mean squared reconstruction error) exceeds {amount}"
+    if " to " in amount:
+        text += ", depending on the client"
+    remedy = "to change it, set 'anomaly_quantile' for training, or 'threshold' for predictions"
+    return [("note", f"{text}. This threshold is {origin}; {remedy}")]

@@ -19,6 +19,7 @@ from roleml.library.data.tables.far_values import column_scales
 from roleml.library.prediction.saved import MODEL_FILE, forest_in
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.scoring import score_sums, scores_of
+from roleml.runs.folder import PAGE
 from roleml.runs.notes import Line
 from roleml.runs.result_lines import as_table
 from roleml.runs.statistics.result import Statistics
@@ -74,7 +75,7 @@ class _StatisticsOverview(_TabularOverview):
     def _training_lines(self) -> Iterator[Line]:
         """Yield a summary line if the statistics use secure aggregation."""
         if self._method.updates:
-            yield "updates", "secure-sum"
+            yield "updates", "secure aggregation"
 
     def _result_lines(self, outcome: Outcome) -> Iterator[Line]:
         """Yield the summary lines with the cost, since statistics have no scores."""
@@ -87,7 +88,11 @@ class _StatisticsOverview(_TabularOverview):
         if statistics is None:  # after other commands
             return outcome.summary()
         page = Path(min(relative_path(statistics.page), str(statistics.page), key=len))
-        files = [("page", str(page)), ("figures", f"{page.with_suffix('.json')}, and .csv")]
+        files = [
+            ("report", str(page.with_name(PAGE))),
+            ("page", str(page)),
+            ("numbers", f"{page.with_suffix('.json')} and {page.with_suffix('.csv').name}"),
+        ]
         return f"\n{statistics}\n\n{as_table([*self._result_lines(outcome), *files])}"
 
 
@@ -113,7 +118,7 @@ class _TreesOverview(_TabularOverview):
             rounds += f"; {self._describe_selection(method.metric or 'loss')}"
         yield "method", rounds
         if method.updates:
-            yield "updates", "secure-sum"
+            yield "updates", "secure aggregation"
 
     def trained(self, folder: Path) -> Any:
         """Load the boosted trees that a run has saved in its folder."""

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from roleml.runs.compare.comparison import Group, columns_as_options, comparable_configs
-from roleml.runs.compare.differences import MISSING, differences
+from roleml.runs.compare.differences import MISSING, differences, setting_title
 from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.compare.table import align_columns
 from roleml.runs.finding import shown_path
@@ -21,9 +21,10 @@ MOST_SETTINGS = 6
 
 def table(runs: Sequence[Run]) -> str:
     """Return the table of `roleml runs`, with a line for each run, and the reasons of failures below it."""
-    rows = [["id", "folder", "state", "rounds", "best", "differs"]]
-    times = ["simulated"]
-    for run, differs in zip(runs, _difference_cells(runs), strict=True):
+    settings_title, *settings = _difference_column(runs)
+    rows = [["id", "folder", "state", "rounds", "best score", settings_title]]
+    times = ["simulated time"]
+    for run, differs in zip(runs, settings, strict=True):
         rounds, best, simulated = _progress_cells(run)
         rows.append([run.id, str(shown_path(run.folder)), run.state, rounds, best, differs])
         times.append(simulated if run.is_virtual else "")
@@ -43,6 +44,8 @@ def _progress_cells(run: Run) -> tuple[str, str, str]:
         recorded = read_run(run.folder)
     except CommandError:
         return "", "the record cannot be read", "unknown"
+    if (run.folder / "statistics.json").exists():
+        return "", "(a statistics run)", recorded.simulated
     steps = [step for name in recorded.main for step in recorded.curves[name]]
     metric = recorded.ranking_metric()
     best = ""
@@ -63,8 +66,8 @@ def _provenance(run: Run) -> dict[str, object]:
     return {"seed": run.seed, "code": run.code_hash, "starts_from": start}
 
 
-def _difference_cells(runs: Sequence[Run]) -> list[str]:
-    """Return a text such as "lr=0.1 seed=2" for each run, with the settings in which the runs differ.
+def _difference_column(runs: Sequence[Run]) -> list[str]:
+    """Return a title, and a text such as "lr=0.1 seed=2" for each run, with the settings that differ.
 
     If many settings differ, each text has only the values that are not the most common ones.
     """
@@ -81,8 +84,10 @@ def _difference_cells(runs: Sequence[Run]) -> list[str]:
         words = []
         for name, values in columns.items():
             if values[position] not in (most_common.get(name), "default"):
-                words.append(f"{name}={values[position]}")
+                words.append(f"{setting_title(name)}={values[position]}")
         if len(words) > MOST_SETTINGS:
             words[MOST_SETTINGS:] = [f"and {len(words) - MOST_SETTINGS} more"]
         texts[run_index] = " ".join(words)
-    return texts
+    if not any(texts):
+        return ["", *texts]
+    return ["settings that differ from most runs" if most_common else "settings that differ", *texts]

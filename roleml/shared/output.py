@@ -34,6 +34,22 @@ def can_draw(stream: TextIO) -> bool:
     return find_spec("rich") is not None
 
 
+def streams_are_merged() -> bool:
+    """Tell whether standard output and standard error appear together: on a terminal, or as with `2>&1`."""
+    if sys.stdout.isatty() and sys.stderr.isatty():
+        return True
+    try:
+        out, err = (os.fstat(stream.fileno()) for stream in (sys.stdout, sys.stderr))
+    except (OSError, ValueError):  # a stream without a file
+        return False
+    return bool(out.st_ino) and os.path.samestat(out, err)  # the pipes of Windows have no identity
+
+
+def print_path(label: str, path: os.PathLike[str]) -> None:
+    """Print a result's path to standard error. Scripts read it there, so only a terminal gets the label."""
+    sys.stderr.write(f"{label}: {path}\n" if sys.stderr.isatty() else f"{path}\n")
+
+
 def fitted(text: str, stream: TextIO) -> str:
     """Return a text whose lines break between words, if the stream is a terminal that is too narrow.
 

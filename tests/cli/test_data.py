@@ -27,8 +27,8 @@ relationship_rules: {server: {client: client.*/trainer}, conductor: {coordinator
 experiment: {commands: [call coordinator run]}
 """
 UNDERSTOOD = """\
-t.csv    30 rows of 2 classes (ill, well): 21 training, 3 validation, 6 test
-clients  2 (north, south), with 7 to 14 rows each
+t.csv    30 rows in 2 classes (ill, well): 21 training, 3 validation, 6 test
+clients  2 (north, south), with 7 to 14 training rows each
 target   label
 columns  numbers: age
 """
@@ -91,4 +91,6 @@ def test_a_mistake_is_a_usage_error(line: str, message: str, capsys: pytest.Capt
 def test_missing_values_are_counted_for_each_column(capsys: pytest.CaptureFixture[str]) -> None:
     Path("gaps.csv").write_text("age;size;label\n" + "50;1;ill\n20;2;well\n" * 10 + ";2;ill\n" * 3)
     assert main(["data", "gaps.csv"]) == 0
-    assert ["missing", "3", "in", "age"] in [line.split() for line in capsys.readouterr().out.splitlines()]
+    assert ["missing", "3", "values", "in", "age"] in [
+        line.split() for line in capsys.readouterr().out.splitlines()
+    ]

@@ -38,9 +38,9 @@ def test_a_log_has_at_most_one_line_per_step() -> None:
     for done, elapsed_s in [(0, 0.5), (1, 1.5), (2, 1.7), (3, 1.9), (4, 3.0), (4, 9.0), (30, 9.1)]:
         show(progress(done, elapsed_s=elapsed_s))
     assert log.getvalue().splitlines() == [
-        "round 1/30  accuracy 0.875  loss 1.25  1 of 3 busy  0:02  1:05 left",
-        "round 4/30  accuracy 0.875  loss 1.25  1 of 3 busy  0:03  1:05 left",
-        "round 30/30  accuracy 0.875  loss 1.25  0:09",
+        "round 1/30  accuracy 0.875  loss 1.25  0:02 elapsed  1:05 left",
+        "round 4/30  accuracy 0.875  loss 1.25  0:03 elapsed  1:05 left",
+        "round 30/30  accuracy 0.875  loss 1.25  0:09 elapsed",
     ]
 
 
@@ -49,7 +49,16 @@ def test_a_log_has_additional_lines_during_long_steps() -> None:
     show = PlainDisplay(log)
     for elapsed_s in range(0, 200, 10):
         show(Progress(elapsed_s, members=[Member("worker", True, None)]))
-    assert log.getvalue().splitlines() == [f"1 of 1 busy  {minute}:00" for minute in (1, 2, 3)]
+    assert log.getvalue().splitlines() == [
+        f"{minute}:00 elapsed  (still working: worker)" for minute in (1, 2, 3)
+    ]
+
+
+def test_a_line_says_that_the_first_round_is_running_and_whose_models_a_score_is_for() -> None:
+    assert str(progress(0)).startswith("round 1/30 in progress  0:03 elapsed")
+    step = Step(1, {"val_loss": 1, "val_own_loss": 2, "grown_loss": 3}, 0.5, [])
+    line = "round 1/30  val_loss 1  val_loss (local models) 2  grown_loss 3  0:03 elapsed"
+    assert str(Progress(3.0, "round", 1, 30, steps=[step])) == line
 
 
 def test_the_name_of_a_metric_cannot_add_lines_to_the_log() -> None:

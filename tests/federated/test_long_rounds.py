@@ -92,7 +92,7 @@ def test_a_long_round_shows_the_slowest_site_of_the_reports(monkeypatch: pytest.
     for now_s in range(25):
         clock.monotonic = now_s.__float__
         display(tracker.now())
-    text = "(north training: batch 3/9, 1:10 left; 1 more busy)"
+    text = "(north training: batch 3/9, 1:10 left; 1 more still working)"
     assert [line.endswith(text) for line in log.getvalue().splitlines()] == [False, True, True]
 
 

@@ -57,7 +57,11 @@ def outcome(result: Any = None, folder: str = "runs/r", warnings: Any = (), **op
 
 
 CHOICE = "; best model by validation accuracy"
-TESTS = "not covered by DP: the server's scores, and the data's scales and categories"
+TESTS = (
+    "not covered by DP: the scores that the server computes on its held-out data, and the data's scales and "
+    "categories"
+)
+NOISE = ["delta", {"clip": {"norm": 1}}, {"noise": {"multiplier": 1}}]
 FEW = "client-level DP adds so much noise that models learn little with fewer than 100 clients"
 
 
@@ -98,7 +102,21 @@ FEW = "client-level DP adds so much noise that models learn little with fewer th
             ["up to 100 rounds of boosting, with summed histograms; best model by validation auc"],
         ),
         ({"model": "trees"}, "updates", []),
-        ({"model": "trees", "updates": "secure-sum"}, "updates", ["secure-sum"]),
+        ({"model": "trees", "updates": "secure-sum"}, "updates", ["secure aggregation"]),
+        ({"epsilon": 8}, "privacy", ["client-level DP, with epsilon 8 and delta 1e-05"]),
+        (
+            {"epsilon": 8},
+            "updates",
+            ["weight differences, then clipping to L2 norm 1, then Gaussian noise at the server"],
+        ),
+        ({"updates": NOISE}, "privacy", ["client-level DP, with an unlimited epsilon and delta 1e-05"]),
+        ({"updates": NOISE}, "note", [STANDARDISED, TESTS]),
+        (
+            {"updates": ["delta", {"top-k": {"share": 0.07, "feedback": False}}]},
+            "updates",
+            ["weight differences, then top-k sparsification to 7% (feedback: False)"],
+        ),
+        ({"downloads": "half"}, "downloads", ["16-bit floats"]),
     ],
 )
 def test_the_lines_before_a_run_say_what_it_will_do(options: Any, label: str, texts: list[str]) -> None:
@@ -127,7 +145,10 @@ def test_trees_show_their_depth_their_rate_and_unusual_options() -> None:
 @pytest.mark.parametrize("updates", [None, "secure-sum"])
 def test_a_study_counts_all_rows(updates: str | None) -> None:
     text = overview_of(experiment_of(STUDY, data="t.csv", clients=4, updates=updates)).understood
-    assert (lines(text, "t.csv"), lines(text, "updates")) == (["200 rows"], [updates] * bool(updates))
+    assert (lines(text, "t.csv"), lines(text, "updates")) == (
+        ["200 rows"],
+        ["secure aggregation"] * bool(updates),
+    )
 
 
 def loss_and_f1(model: Any, batches: Any) -> dict[str, float]:

@@ -156,6 +156,14 @@ def test_evaluate_keeps_the_clients_of_the_training_apart(options: dict[str, Any
     assert loss_on(both, clients=2) == pytest.approx(np.mean(alone), rel=1e-4)
 
 
+@pytest.mark.parametrize("window", [None, 4])
+def test_a_table_whose_only_column_is_the_target_says_what_to_do(window: int | None) -> None:
+    table = pd.DataFrame({"temp": np.sin(np.arange(200)), "flow": np.cos(np.arange(200))})
+    with pytest.raises(ConfigError, match="has no inputs left for the model, only temp; list") as raised:
+        federated.train("mlp", table, target="temp", columns=["temp"], window=window, clients=2)
+    assert ("set 'horizon'" in str(raised.value)) == bool(window)
+
+
 def test_the_mean_model_of_peers_asks_for_a_client() -> None:
     run = federated.train("mlp", "meters", architecture="gossip", **DETECTION)
     with pytest.raises(ValueError, match=r"own scaling and threshold.*run\.for_client\(NAME\)"):

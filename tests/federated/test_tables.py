@@ -27,7 +27,12 @@ def test_a_study_gives_a_table_a_page_and_files(capsys: Any) -> None:
     Path("study.yaml").write_text(f"statistics: {{data: {CLINICS}, min_count: 3}}")
     assert main(["stats", "study.yaml", "--min-count", "7", "-o", "out"]) == 0
     printed, page = capsys.readouterr().out, Path("out/statistics.html").read_text(encoding="utf-8")
-    for text in ("has about 0% below 20, and the others 100%", "has no values", "fewer than 7 rows", "1,110"):
+    for text in (
+        "has about 0% of its values below 20, versus 100%",
+        "has no values",
+        "fewer than 7 rows",
+        "1,110",
+    ):
         assert (text in printed, text in page) == (True, True)
     study = json.loads(Path("out/statistics.json").read_text())
     ages = [int(row["age"]) for row in csv.DictReader((CLINICS / "west.csv").read_text().splitlines())]

@@ -45,8 +45,8 @@ def test_the_call_the_file_the_command_and_the_shown_file_train_the_same_model(c
     with importing_from(["."]):
         run = federated.train(load_definition("my_app.CNN"), "photos", clients=10, rounds=5)
     said = capsys.readouterr().out.splitlines()
-    assert said[0] == "photos      100 images of 2 classes (cat, dog): 70 training, 10 validation, 20 test"
-    assert "clients     10, with 7 images each" in said
+    assert said[0] == "photos      100 images in 2 classes (cat, dog): 70 training, 10 validation, 20 test"
+    assert "clients     10, with 7 training images each" in said
     assert "my_app.CNN  902 parameters, SGD with lr 0.05, batches of 32, CrossEntropyLoss" in said
     assert pd.DataFrame(run.metrics)["round"].tolist() == [1, 2, 3, 4, 5]
     assert (type(run.model).__name__, run.model.training) == ("CNN", False)

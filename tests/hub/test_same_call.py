@@ -342,7 +342,7 @@ DIFFERENT_LINES = {
     "result": "sites name the part in each score, and add its interval; the values are compared instead",
     "data": "only sites choose among their data sets",
     "cost": "times differ",
-    "slowest": "times differ",
+    "straggler": "times differ",
     "faster": "only a slow simulation gets this advice",
     "continue": "a submission needs the run's folder, and a simulation only the model's file",
     "compare": "only a simulation suggests further experiments",

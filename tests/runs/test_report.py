@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -265,6 +266,40 @@ def test_a_terminal_shows_the_reports_path_once(
     out, err = capsys.readouterr()
     page = str(Path("run", "report.html"))
     assert (out.count(page), err.splitlines().count(page)) == (1, 0 if is_terminal else 1)
+
+
+@pytest.mark.parametrize("is_merged", [False, True])
+def test_one_pipe_for_both_streams_gets_the_reports_path_and_a_warning_once(
+    tmp_path: Path, is_merged: bool
+) -> None:
+    rows = "".join(f"{number % 7},ward{number % 50},{number % 2}\n" for number in range(100))
+    (tmp_path / "t.csv").write_text(f"x,ward,label\n{rows}")
+    words = [
+        "train",
+        "t.csv",
+        "--model",
+        "trees",
+        "--types",
+        "{ward: category}",
+        "--clients",
+        "2",
+        "--rounds",
+        "1",
+    ]
+    program = (
+        "import sys; from roleml.cli.main import main; from roleml.federated import overview; "
+        "overview.SLOW_S = float('inf'); sys.exit(main(sys.argv[1:]))"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program, *words, "-o", "run"],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT if is_merged else subprocess.PIPE,
+        cwd=tmp_path,
+        text=True,
+        check=True,
+    )
+    for text in [done.stdout] if is_merged else [done.stdout, done.stderr]:
+        assert (text.count(str(Path("run", "report.html"))), text.count("'ward' is ignored")) == (1, 1)
 
 
 def test_a_simulation_is_recorded_with_its_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -107,7 +107,7 @@ def test_a_comparison_has_a_fitting_unit(round_s, symbol, plural):
 
 def test_real_and_simulated_times_are_compared_with_a_warning(capsys):
     table = runs.compare([record("one", HOUR_S).folder, record("other", 1, "real").folder])
-    assert "warning: the seconds of one are simulated, but the other runs' are real" in str(table)
+    assert "warning: times are simulated in the run 'one', and real in the others" in str(table)
     assert table.plot(x="seconds").axes[0].get_xlabel() == "real or simulated training time (s)"
     assert main(["runs"]) == 0
     header, *lines = capsys.readouterr().out.splitlines()

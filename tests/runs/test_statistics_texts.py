@@ -79,10 +79,10 @@ def test_all_rows_of_a_column_have_the_same_cells() -> None:
 @pytest.mark.parametrize(
     ("column", "change", "text"),
     [
-        (AGE, {}, "has 90% below 20, and the others 25%"),
-        (WARD, {"exact": False}, "has about 90% with 'y', and the others 25%"),
-        (AGE, {"in": "missing"}, "lacks 10% of the values, and the others 75%"),
-        (AGE, {"in": "missing", "bin": 0}, "lacks 90% of the values, and the others 25%"),
+        (AGE, {}, "has 90% of its values below 20, versus 25% at the other clients"),
+        (WARD, {"exact": False}, "has about 90% of its values equal to 'y', versus 25% at the other clients"),
+        (AGE, {"in": "missing"}, "lacks 10% of its values, versus 75% at the other clients"),
+        (AGE, {"in": "missing", "bin": 0}, "lacks 90% of its values, versus 25% at the other clients"),
     ],
 )
 def test_a_difference_is_told_with_both_shares(column: Any, change: Any, text: str) -> None:

@@ -33,7 +33,7 @@ def wide() -> torch.nn.Module:
         ({"algorithm": "fedprox"}, ""),
         ({"algorithm": "scaffold"}, "has more than 32,000 bytes of state"),
         ({"algorithm": Counting}, "has an algorithm with a state"),
-        ({"optimizer": "adam"}, "has a personal model"),
+        ({"optimizer": "adam"}, "an optimiser state of its own"),
         ({"updates": ["secure-sum"]}, "takes part in secure sums"),
     ],
 )

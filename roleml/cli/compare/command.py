@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, require_plots
 from roleml.runs.folder import RUNS
+from roleml.shared.output import print_path
 from roleml.shared.paths import common_folder
 from roleml.shared.replacing import replace_text
 from roleml.shared.units import counted
@@ -23,9 +24,10 @@ DESCRIPTION = """\
 Compare recorded runs: the settings in which they differ, and the final and the best value of each metric.
 Runs that differ only in their seeds are one row, with the mean and the standard deviation. Test scores
 have a confidence interval. The curves are drawn in one plot, by rounds, bytes, seconds or samples.
-In a folder of runs, such as a sweep's, all runs are compared. Unfinished runs are listed and skipped."""
+In a folder of runs, such as a sweep's, all runs are compared. Incomplete runs are listed and skipped."""
 
 PLOT = "comparison.png"
+_INTERVALS = "95% CI: the uncertainty from the test set's size, and from the seeds if a row has several runs"
 
 
 def register(commands: Any) -> None:
@@ -128,7 +130,9 @@ def show(
     )
     if not comparison.metrics:
         raise CommandError("these runs have no metrics: no role has logged numbers")
-    print(ComparisonTable(comparison, arguments.last))
+    print(ComparisonTable(comparison, arguments.last), flush=True)
+    if any(group.interval(name) for group in comparison.groups for name in comparison.metrics):
+        print(_INTERVALS, file=sys.stderr)
     if comparison.others:
         names = ", ".join(comparison.others[:10]) + (", ..." if len(comparison.others) > 10 else "")
         print(
@@ -151,7 +155,7 @@ def show(
                 raise CommandError(f"{file} cannot be written: {error.strerror}") from error
             except ValueError as error:  # of matplotlib, for an unknown format
                 raise CommandError(f"{file} cannot be written: {error}") from error
-            print(file, file=sys.stderr)
+            print_path("saved", file)
     return comparison
 
 

@@ -133,9 +133,7 @@ def report(options: DemoOptions, folder: Path) -> None:
     print(
         f"test accuracy {records[-1].accuracy:.4f} after {counted(len(records), 'round')} in {seconds:.1f} s"
     )
-    shown = (PAGE, "metrics.png")
-    others = sorted(path.name for path in folder.glob("[!.]*") if path.name not in shown)
-    print(f"{plot_line}\nreport: {folder / PAGE}\nother files: {', '.join(others)}")
+    print(f"{plot_line}\nreport: {folder / PAGE}\nmodel, metrics and logs: {folder}{os.sep}")
 
 
 def describe(options: DemoOptions) -> str:

@@ -12,7 +12,7 @@ from rich.console import Console, Group, RenderableType
 from rich.live import Live
 from rich.text import Text
 
-from roleml.library.recorder.progress import MOST_METRICS, Progress, clock
+from roleml.library.recorder.progress import MOST_METRICS, Progress, clock, title_of
 from roleml.shared.printable import printable
 
 VISIBLE_STEPS = 8
@@ -91,7 +91,7 @@ def _headline(progress: Progress, width: int) -> RenderableType:
     for name in progress.scores[:1]:
         values = progress.curve(name, VISIBLE_SPARKS if width >= WIDE else NARROW_SPARKS)
         cells.append(Text(sparkline(values), style="green"))
-        label = f"{printable(name)} " if wide else ""
+        label = f"{printable(title_of(name))} " if wide else ""
         cells.append(Text(f"{label}{values[-1]:.4f}", style="bold green"))
     if progress.simulated:
         cells.append(Text(progress.simulated, style="cyan"))
@@ -124,7 +124,7 @@ def _table(progress: Progress, width: int) -> Text:
     columns = [[progress.unit, *(f"{step.number:.10g}" for step in steps)]]
     for name in metrics:
         values = [f"{step.metrics[name]:.4f}" if name in step.metrics else "" for step in steps]
-        columns.append([printable(name), *values])
+        columns.append([printable(title_of(name)), *values])
     if wide:
         columns.append(["seconds", *(f"{step.seconds:.3f}" for step in steps)])
     sizes = [max(map(cell_len, column)) for column in columns]

@@ -44,7 +44,7 @@ class Serverless(Architecture):
             ("server-algorithm", "optimizer", "noise", "script", "downloads"), "it needs a server"
         ),
         **dict.fromkeys(("selection", "clip"), "it is for changes of a common model, and peers have none"),
-        "secure-sum": "a peer has too few neighbours to hide one in their sum",
+        "secure-sum": "a peer has so few neighbours that their sum would not hide the individual models",
         "per-round": "each peer trains in each round",
     }
     sends_changes = False

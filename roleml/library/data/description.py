@@ -38,7 +38,8 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
             amount = f"{client_sizes[0]:,}"
         else:
             amount = f"{client_sizes[0]:,} to {client_sizes[-1]:,}"
-        lines.append(("clients", f"{len(client_sizes):,}{names}, with {amount} {source.noun} each"))
+        noun = f"training {source.noun}" if any(sizes[1:]) else source.noun
+        lines.append(("clients", f"{len(client_sizes):,}{names}, with {amount} {noun} each"))
     if parts.empty:
         lines.append(("excluded", f"{some(parts.empty, 5)} (no usable {source.noun})"))
     if parts.held_out:
@@ -58,11 +59,11 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
 
 
 def _describe_task(schema: Schema) -> str:
-    """Return the phrase about the labels that follows "100 images", such as " of 2 classes (cat, dog)"."""
+    """Return the phrase about the labels that follows "100 images", such as " in 2 classes (cat, dog)"."""
     count = len(schema.classes)
     classes = f"({some(schema.classes, 10)})"
     if schema.task == "classification":
-        return f" of {count:,} class{'es' * (count > 1)} {classes}"
+        return f" in {count:,} class{'es' * (count > 1)} {classes}"
     if schema.task == "multilabel":
         if count > 1:
             return f" with any of {count:,} labels {classes}"

@@ -6,6 +6,7 @@ and with the value `steps` (the planned number of steps) the time left.
 
 from __future__ import annotations
 
+import re
 import sys
 import threading
 import time
@@ -33,7 +34,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.intervals import ENDS
 from roleml.shared.printable import encodable, printable
 from roleml.shared.running_passes import PassState
-from roleml.shared.units import duration
+from roleml.shared.units import duration, some_of
 
 #: The number of metrics to show. Others are in the record.
 MOST_METRICS = 3
@@ -141,21 +142,25 @@ class Progress:
         """Return the progress in one line, as for a log."""
         measured = next((step for step in reversed(self.steps) if step.metrics), None)
         last = measured.scores if measured else {}
-        busy = sum(map(attrgetter("busy"), self.members))
+        is_starting = self.total and not (self.done or self.steps or self.finished)
         parts = [
-            self.position,
-            *(f"{name} {value:.4g}" for name, value in list(last.items())[:MOST_METRICS]),
+            f"{self.unit} 1/{self.total:.10g} in progress" if is_starting else self.position,
+            *(f"{title_of(name)} {value:.4g}" for name, value in list(last.items())[:MOST_METRICS]),
             f"(from {self.unit} {measured.number:.10g})"
             if measured and measured is not self.steps[-1]
             else "",
-            "" if self.finished else f"{busy} of {len(self.members)} busy",
             self.simulated,
-            clock(self.elapsed_s),
+            f"{clock(self.elapsed_s)} elapsed",
             "" if self.left_s is None or self.finished else f"{clock(self.left_s)} left",
             self.batches and f"({self.batches})",
             *(f"({line})" for line in self.transfers),
         ]
         return "  ".join(filter(None, parts))
+
+
+def title_of(metric: str) -> str:
+    """Return a metric's name for a display: `val_own_loss` becomes "val_loss (local models)"."""
+    return re.sub(r"^(val_|test_|)own_(.+)", r"\1\2 (local models)", metric)
 
 
 def clock(seconds: float) -> str:
@@ -344,7 +349,7 @@ class Tracker:
         if last.left_s:
             text += f", {clock(last.left_s)} left"
         if len(passes) > 1:
-            text += f"; {len(passes) - 1} more busy"
+            text += f"; {len(passes) - 1} more still working"
         return text
 
     @property
@@ -439,5 +444,14 @@ class PlainDisplay:
         silent = since_s >= max(SILENCE_S, SILENCE_SHARE * progress.elapsed_s)
         if due or (news and progress.finished) or (silent and not progress.finished):
             self._shown, self._shown_s = progress.position, progress.elapsed_s
+            line = str(progress)
+            if silent and not (news or has_details):
+                line += f"  ({_describe_activity(progress.members)})"
             stream = self._stream or sys.stderr
-            print(encodable(printable(str(progress)), stream), file=stream, flush=True)
+            print(encodable(printable(line), stream), file=stream, flush=True)
+
+
+def _describe_activity(members: Sequence[Member]) -> str:
+    """Return who is busy, for the line of a step that takes long."""
+    busy = [member.name for member in members if member.busy]
+    return f"still working: {some_of(busy)}" if busy else "waiting"

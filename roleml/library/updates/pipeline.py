@@ -56,6 +56,23 @@ STEPS: dict[str, type[Step]] = {
 }
 """The steps that configurations can select by name."""
 
+#: each step in words, with places for its arguments
+_DESCRIPTIONS: dict[type[Step], str] = {
+    Delta: "weight differences",
+    Clip: "clipping to L2 norm {norm:g}",
+    Noise: "Gaussian noise at the {at}",
+    TopK: "top-k sparsification to {percent:g}%",
+    RandomK: "random sparsification to about {percent:g}%",
+    LowRank: "rank-{rank} approximation",
+    Half: "16-bit floats",
+    Int8: "8-bit quantisation",
+    Int4: "4-bit quantisation",
+    Zstd: "zstd compression",
+    SecureSum: "secure aggregation",
+}
+#: the arguments that these words have, and those that a summary gives as the privacy budget
+_DESCRIBED_ELSEWHERE = ("norm", "at", "share", "rank", "epsilon", "delta")
+
 _NOT_SUMMABLE = {
     Stage.SELECT: "each client sends other positions or factors, which cannot be added",
     Stage.PACK: "masked numbers cannot be compressed",
@@ -99,6 +116,18 @@ class StepSpec:
         bound = inspect.signature(self.cls).bind(**self.options)
         bound.apply_defaults()
         return bound.arguments
+
+    @property
+    def description(self) -> str:
+        """The step in words, such as "8-bit quantisation". A user's step keeps its name and options."""
+        if self.cls not in _DESCRIPTIONS:
+            return str(self)
+        arguments = self.arguments
+        text = _DESCRIPTIONS[self.cls].format(**arguments, percent=100 * arguments.get("share", 0))
+        others = [
+            f"{name}: {value}" for name, value in self.options.items() if name not in _DESCRIBED_ELSEWHERE
+        ]
+        return f"{text} ({', '.join(others)})" if others else text
 
     def __str__(self) -> str:
         options = ", ".join(f"{name}: {value}" for name, value in self.options.items())

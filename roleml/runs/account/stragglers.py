@@ -11,7 +11,9 @@ from roleml.library.recorder.accounts import Period
 from roleml.runs.account.stored import CalleeTimes, StoredAccount, actor_of
 from roleml.runs.natural_order import in_order
 from roleml.shared.accounting.notes import (
+    ANSWERING,
     DOWNLOADING,
+    IN_TRANSIT,
     MEASUREMENT,
     MEASURING,
     OFFLINE,
@@ -39,6 +41,8 @@ _ROUNDING_S = 1e-5
 #: the channels that test a model at a client, and the one that marks a measurement as that of baselines
 _TESTS = {"evaluate", "evaluate-for-sum"}
 _BASELINE = "train-alone"
+#: the words after a duration, for the phases whose stored names are unclear in a sentence
+_PHASE_WORDS = {IN_TRANSIT: "message latency", ANSWERING: "response time"}
 
 
 @dataclass
@@ -311,7 +315,7 @@ def _main_causes(by_phase: Mapping[str, float], texts: Mapping[str, str]) -> str
     least_s = _SMALLEST_SHARE * sum(by_phase.values())
     longest = sorted(by_phase.items(), key=lambda item: -item[1])[:_MOST_CAUSES]
     return ", ".join(
-        texts.get(phase, f"{precise_duration(seconds)} {phase}")
+        texts.get(phase, f"{precise_duration(seconds)} {_PHASE_WORDS.get(phase, phase)}")
         for phase, seconds in longest
         if seconds >= least_s
     )

@@ -24,7 +24,13 @@ from roleml.library.rounds.metrics import (
 )
 from roleml.library.rounds.metrics import lower_is_better as is_lower_better
 from roleml.runs.compare.costs import ROUNDS, SECONDS, Target, align_curves, cumulative_cost, curve_by_cost
-from roleml.runs.compare.differences import canonical_json, differences, relevant_settings, without_seeds
+from roleml.runs.compare.differences import (
+    canonical_json,
+    differences,
+    relevant_settings,
+    setting_title,
+    without_seeds,
+)
 from roleml.runs.compare.own_models import (
     is_score,
     keeps_own_models,
@@ -93,7 +99,7 @@ class Group:
         """The group's name in a legend: "0.1" if one setting differs, or "lr 0.1, epochs 2" if several do."""
         if len(self.settings) == 1:
             return next(iter(self.settings.values()))
-        return ", ".join(f"{name} {value}" for name, value in self.settings.items())
+        return ", ".join(f"{setting_title(name)} {value}" for name, value in self.settings.items())
 
     def curve(self, metric: str, axis: str = ROUNDS) -> dict[float, Value]:
         """Return a metric's mean and deviation over the runs, by "rounds", "bytes" or "seconds" (`axis`).
@@ -543,9 +549,10 @@ def _mixed_clock_warnings(runs: Sequence[RecordedRun]) -> Iterator[str]:
     timed = [run for run in runs if cumulative_cost(run, SECONDS)]
     virtual = [run.folder.name for run in timed if run.is_virtual]
     if 0 < len(virtual) < len(timed):
+        noun = "runs" if len(virtual) > 1 else "run"
         yield (
-            f"the seconds of {some_of(virtual)} are simulated, but the other runs' are real; only real "
-            "seconds include this machine's computing time"
+            f"times are simulated in the {noun} {some_of(list(map(repr, virtual)))}, and real in the others; "
+            "only real times include this machine's computing time"
         )
 
 

@@ -107,6 +107,11 @@ def differences(configs: Sequence[Any]) -> dict[str, list[str]]:
     return columns
 
 
+def setting_title(name: str) -> str:
+    """Return a column's name for people. In `devices`, the pattern for all clients is a key."""
+    return "devices" if name == "client.*" else name
+
+
 def _column_titles(setting: Setting) -> list[str]:
     """Return possible titles for a setting's column, shortest first: `lr`, `trainer.lr`, and so on."""
     names = setting.plain

@@ -19,6 +19,7 @@ from matplotlib.ticker import EngFormatter, LogLocator, MaxNLocator, NullFormatt
 from roleml.library.rounds.metrics import CLIENTS, part_of, plain_name
 from roleml.runs.compare.comparison import Comparison, Group, Value
 from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SAMPLES, SECONDS, cumulative_cost
+from roleml.runs.compare.differences import setting_title
 from roleml.runs.compare.own_models import title_with_model
 from roleml.runs.plot_style import GRID, INK
 from roleml.shared.replacing import replacing
@@ -103,7 +104,7 @@ def figure_of(comparison: Comparison, x: Sequence[str] = ()) -> Figure:
         figure.legend(
             [handles[index] for index in order],
             [labels[index] for index in order],
-            title=comparison.settings[0] if len(comparison.settings) == 1 else None,
+            title=setting_title(comparison.settings[0]) if len(comparison.settings) == 1 else None,
             loc="outside upper center",
             ncols=legend_columns,
             frameon=False,

@@ -15,6 +15,7 @@ from roleml.library.recorder.entries import NOT_SCORES
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.runs.compare.comparison import Comparison, Group, Value
 from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SECONDS, Target, cost_to_target
+from roleml.runs.compare.differences import setting_title
 from roleml.runs.compare.own_models import names_model
 from roleml.runs.compare.recorded_run import is_test
 from roleml.runs.reading.scores import HIDDEN, is_hidden
@@ -255,7 +256,7 @@ def _display_rows(comparison: Comparison, last: int, escape: Callable[[str], str
     Final values are means of the `last` steps. `escape` is applied to the header and the settings.
     """
     columns = [column for column in _result_columns(comparison, last) if column.cells]
-    header = [*comparison.settings, "runs", *(column.name for column in columns)]
+    header = [*map(setting_title, comparison.settings), "runs", *(column.name for column in columns)]
     rows = [[escape(name) for name in header]]
     for index, group in enumerate(comparison.groups):
         settings = [escape(value) for value in group.settings.values()]

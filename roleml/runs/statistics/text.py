@@ -62,7 +62,7 @@ def cells(column: Mapping[str, Any], figures: Mapping[str, Any]) -> dict[str, st
 def findings(column: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield `(client, phrase)` for each way in which a client differs from the others in a data column.
 
-    An example is `("north", "has 40% below 30, and the others 12%")`.
+    An example is `("north", "has 40% of its values below 30, versus 12% at the other clients")`.
     """
     for client in column["lacking"]:
         yield client, "has no values"
@@ -71,15 +71,19 @@ def findings(column: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         if difference["in"] == "missing":
             share = abs(difference["bin"] - difference["share"])
             others = abs(difference["bin"] - difference["others"])
-            yield difference["client"], f"lacks {about}{share:.0%} of the values, and the others {others:.0%}"
+            yield (
+                difference["client"],
+                f"lacks {about}{share:.0%} of its values, versus {others:.0%} at the other clients",
+            )
             continue
         if column["kind"] == "category":
-            condition = f"with {labels(column)[difference['bin']]!r}"
+            condition = f"equal to {labels(column)[difference['bin']]!r}"
         else:
             condition = f"below {shown(column['edges'][difference['bin'] + 1], column)}"
         yield (
             difference["client"],
-            f"has {about}{difference['share']:.0%} {condition}, and the others {difference['others']:.0%}",
+            f"has {about}{difference['share']:.0%} of its values {condition}, versus "
+            f"{difference['others']:.0%} at the other clients",
         )
 
 

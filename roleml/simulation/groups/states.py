@@ -23,7 +23,7 @@ from roleml.simulation.groups.roster import ClientRecord
 MOST_BYTES = 32_000
 #: The reason why a client with the step `secure-sum` cannot continue on another worker.
 HAS_MASKS = "takes part in secure sums, whose masks are never stored"
-HAS_OWN_MODEL = "has a personal model, and the run has no checkpoints"
+HAS_OWN_MODEL = "keeps a model or an optimiser state of its own, and the run has no checkpoints"
 
 
 class State(NamedTuple):

@@ -166,5 +166,5 @@ def test_an_own_architecture_gets_what_the_server_gets_and_refuses_what_it_does_
     assert [row["total_bytes"] for row in own.metrics] == [row["total_bytes"] for row in server.metrics]
     ((x, _), *_) = server.data.batches("test")
     assert federated.load(own.folder).predict(x) == federated.load(server.folder).predict(x)
-    with pytest.raises(ConfigError, match="does not work in Plain: that architecture does not support"):
+    with pytest.raises(ConfigError, match=r"does not work in Plain: .*'noise' is not in 'supports'"):
         config_of(Plain, epsilon=8)

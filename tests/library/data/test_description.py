@@ -24,11 +24,11 @@ TABLE = {
 def test_the_description_of_a_table_has_its_clients_columns_and_gaps() -> None:
     data = read(TABLE, by="site", **WHOLE)
     assert [text for _, text in data.describe()] == [
-        "5 rows of 2 classes (cat, ox): 5 training",
+        "5 rows in 2 classes (cat, ox): 5 training",
         "2 (a, b), with 2 to 3 rows each",
         "label",
-        "numbers: x; categories: k (2)",
-        "1 in x",
+        "numeric: x; categorical: k (2 values)",
+        "1 value in x",
     ]
     assert plot(data.targets, data.parts, "_.:o#") == [
         "client    samples  cat ox",
@@ -43,7 +43,7 @@ def test_the_description_of_a_table_has_its_clients_columns_and_gaps() -> None:
         ([0.5, 1.5], "with a numeric target", ["target, from low to high", "#________#"]),
         ([[0.5, 1], [1.5, 1]], "with numeric targets", ["target, from low to high", "#________#"]),
         ([[1, 1], [0, 1]], "with any of 2 labels (0, 1)", ["0 1", ": #"]),
-        ([0, 0], "of 1 class (0)", ["0", "#"]),
+        ([0, 0], "in 1 class (0)", ["0", "#"]),
     ],
 )
 def test_each_task_has_its_words_and_its_bars(y: Any, labels: str, rows: list[str]) -> None:

@@ -224,7 +224,7 @@ def test_the_summary_counts_gaps_and_the_warnings_name_short_series() -> None:
     steps = [*range(50), 51, *range(60, 106), 0, 1, 2]
     table = counting(step=steps, meter=["long"] * 97 + ["brief"] * 3)
     data = read(table, time_column="step", series="meter", **FORECAST)
-    assert "2, ordered by step, with 1 gap and 1 uneven step" in dict(data.describe())["series"]
+    assert "2 time series, ordered by 'step', with 1 gap and 1 uneven step" in dict(data.describe())["series"]
     assert data.warnings == ["some series were dropped because a window needs 6 consecutive rows: brief"]
 
 

@@ -29,8 +29,8 @@ def test_the_time_left_follows_the_pace_so_far(clock: Any) -> None:
     tracker.add(Entry(56, at("a/r"), 4, {"loss": 1}))
     clock.now = 125
     assert (tracker.now().elapsed_s, tracker.now().left_s) == (15, 6 * 3 - 5)
-    assert str(tracker.now()) == "step 4/10  loss 1  1 of 1 busy  0:15  0:13 left"
-    assert str(tracker.now(finished=True)) == "step 4/10  loss 1  0:15"
+    assert str(tracker.now()) == "step 4/10  loss 1  0:15 elapsed  0:13 left"
+    assert str(tracker.now(finished=True)) == "step 4/10  loss 1  0:15 elapsed"
 
 
 def test_a_step_has_the_mean_of_all_actors_and_an_earlier_one_begins_a_new_run() -> None:

@@ -163,7 +163,7 @@ def validations_after(rounds, phase, seconds):
 
 def test_a_straggler_without_any_update_is_not_shown_as_merely_slow():
     account = StoredAccount(rounds_of(Step("north", "answering", 2)), [])
-    line = "north was the slowest client in 3 of 3 rounds: 2 s answering"
+    line = "north was the slowest client in 3 of 3 rounds: 2 s response time"
     assert slowest_line(account, without_update={"south"}) == line
     assert slowest_line(account, without_update={"north"}) == f"{line}; it contributed no update"
 

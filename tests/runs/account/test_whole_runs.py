@@ -89,7 +89,7 @@ def test_the_summary_names_the_planted_straggler_and_its_cause(architecture, fau
     }[fault]
     devices = {"client3": {"seconds": {"train2": 1}} | planted, "client.*": {"seconds": {"train2": 5}}}
     outcome = simulate(architecture, clock="virtual", devices=devices)
-    assert re.search(f"slowest: client3 was the slowest (client )?in {line}", outcome.summary())
+    assert re.search(f"straggler: client3 was the slowest (client )?in {line}", outcome.summary())
 
 
 @pytest.mark.parametrize(
@@ -153,7 +153,7 @@ def test_without_rounds_the_seconds_are_those_of_the_clock_and_no_test_waits_for
     # Updates arrive at 10, 11, 12, 20; 22, 24, 30, 33; 36, 40, 44, 48.
     assert [row["total_seconds"] for row in rounds_of(outcome)] == pytest.approx([20, 33, 48], abs=0.05)
     assert outcome.seconds == pytest.approx(48, abs=0.05)
-    assert "slowest: client1 took longest per update: 48 s without an answer" in outcome.summary()
+    assert "straggler: client1 took longest per update: 48 s without an answer" in outcome.summary()
     # In `async`, 12 updates have arrived, and three further clients have a model.
     assert outcome.total_bytes / MODEL_BYTES == (2 * 12 + 3 if architecture == "async" else 12)
 
@@ -192,7 +192,7 @@ def test_other_channels_and_cancelled_calls_do_not_dilute_the_time_of_a_training
     outcome = simulate(architecture, clock="virtual", devices=devices)
     slow = StoredAccount.read(outcome.run.folder).callees["client3"]
     assert slow.own_means()["training"] == pytest.approx(25, abs=0.05)
-    assert "slowest: client3 " in outcome.summary()
+    assert "straggler: client3 " in outcome.summary()
 
 
 def test_an_outage_explains_a_missed_deadline():

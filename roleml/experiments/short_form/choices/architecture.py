@@ -51,7 +51,9 @@ def _unsupported_feature_error(
     """Build the error for an option that needs a feature which the architecture does not support."""
     if not isinstance(value, str):
         value = json.dumps(value)
-    reason = architecture.reasons.get(feature, "that architecture does not support this option")
+    reason = architecture.reasons.get(
+        feature, f"its class does not support that ({feature!r} is not in 'supports')"
+    )
     remedy = "Remove it"
     if (feature, option) == ("noise", "epsilon") and "records" in architecture.supports:
         remedy = "Add 'of: records' to protect single records"

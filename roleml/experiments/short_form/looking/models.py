@@ -10,7 +10,7 @@ from typing import Any
 from roleml.experiments.short_form.choices.schedules import base_rate
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.data import Data
-from roleml.library.data.tables.table_source import table_behind
+from roleml.library.data.tables.table_source import TableSource, table_behind
 from roleml.library.frameworks.base import Framework
 from roleml.library.frameworks.own_classes import OwnClass
 from roleml.library.frameworks.table import ModelChoice, all_frameworks, framework_of
@@ -37,6 +37,8 @@ def choose_model(plan: Plan) -> ModelChoice:
     """
     if plan.tried_model is not None:
         return plan.tried_model
+    if plan.data is not None and isinstance(plan.data.source, TableSource) and not plan.data.source.inputs:
+        raise ValueError(plan.data.source.inputs_error(plan.data.name))
     trial = trial_of(plan)
     is_named = isinstance(trial.definition, str)  # a pretrained model explains itself which data it needs
     if plan.is_raw and not is_named and not framework_for(trial).takes_raw_batches:

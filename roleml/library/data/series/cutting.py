@@ -264,8 +264,9 @@ def _changes_within_series(windows: WindowSource, place: int) -> bool:
 
 
 def _summarise(windows: WindowSource, options: DataOptions, steps: timeline.Steps) -> str:
-    """Return a text such as "2, ordered by date, with 1 gap; each window has 96 rows"."""
-    text = f"{windows.series.max() + 1:,}, ordered by {windows.time_column or 'position in the file'}"
+    """Return a text such as "2 time series, ordered by 'date', with 1 gap; each window has 96 rows"."""
+    order = repr(windows.time_column) if windows.time_column else "position in the file"
+    text = f"{windows.series.max() + 1:,} time series, ordered by {order}"
     if windows.time_column is not None:
         gaps = int(np.count_nonzero(steps.is_gap | steps.is_repeat))
         text += f", with {counted(gaps, 'gap') if gaps else 'no gaps'}"
@@ -273,5 +274,5 @@ def _summarise(windows: WindowSource, options: DataOptions, steps: timeline.Step
         text += f" and {counted(int(steps.is_uneven.sum()), 'uneven step')}"
     text += f"; each window has {counted(windows.window, 'row')}"
     if options.horizon:
-        text += f", and forecasts the next {options.horizon:,}"
+        text += f", from which the model forecasts the next {options.horizon:,}"
     return text

@@ -73,6 +73,12 @@ class WindowSource(TableSource):
     def describe_inputs(self, schema: Schema) -> list[tuple[str, str]]:
         return [("series", self.summary), *super().describe_inputs(schema)]
 
+    def inputs_error(self, data_name: str) -> str | None:
+        error = super().inputs_error(data_name)
+        if self.target and not self.inputs:
+            return f"{error}. To forecast the target from its own past, set 'horizon'"
+        return error
+
     def prediction_warnings(self) -> list[str]:
         return [*super().prediction_warnings(), *self.warnings]
 

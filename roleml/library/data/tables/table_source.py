@@ -21,9 +21,11 @@ from roleml.library.data.tables.inputs import Encoder
 from roleml.library.data.tables.survey import Style
 from roleml.library.data.tables.table import Table
 from roleml.shared.limits import check_limit
+from roleml.shared.units import counted
 
 #: the number of columns whose content is in a checksum
 _CHECKSUM_COLUMNS = 500
+_KIND_TITLES = {"number": "numeric", "category": "categorical"}
 
 
 @dataclass(kw_only=True)
@@ -74,17 +76,20 @@ class TableSource(Source):
         kinds: dict[str, list[str]] = {}
         for column in schema.inputs:
             if column.categories:
-                kinds.setdefault("categories", []).append(f"{column.name} ({len(column.categories)})")
+                name = f"{column.name} ({counted(len(column.categories), 'value')})"
             else:
-                kinds.setdefault(f"{column.kind}s", []).append(column.name)
-        lines = [("columns", "; ".join(f"{kind}: {some(names)}" for kind, names in kinds.items()))]
+                name = column.name
+            kinds.setdefault(_KIND_TITLES.get(column.kind, f"{column.kind}s"), []).append(name)
+        columns = "; ".join(f"{kind}: {some(names)}" for kind, names in kinds.items())
+        lines = [("columns", columns or "none")]
         missing_counts = {
             name: len(self.table.rows) - self.table.columns[name].filled for name in self.inputs
         }
         if any(missing_counts.values()):
-            lines.append(
-                ("missing", some(f"{count:,} in {name}" for name, count in missing_counts.items() if count))
+            missing = (
+                f"{counted(count, 'value')} in {name}" for name, count in missing_counts.items() if count
             )
+            lines.append(("missing", some(missing)))
         return lines
 
     def prediction_warnings(self) -> list[str]:
@@ -97,7 +102,10 @@ class TableSource(Source):
         if self.inputs:
             return self.lacking_columns()
         names = some(self.column_kinds(data_name))
-        return f"{data_name} has no inputs, only {names}; set 'delimiter', 'columns' or 'files'"
+        return (
+            f"{data_name} has no inputs left for the model, only {names}; list the input columns in "
+            "'columns', or set 'delimiter' or 'files'"
+        )
 
     def lacking_columns(self) -> str | None:
         problems = []
