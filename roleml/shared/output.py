@@ -64,7 +64,7 @@ def fitted(text: str, stream: TextIO) -> str:
 
 
 def _broken(line: str, width: int) -> str:
-    label = re.match(r" *\S+  +| *", line)
+    label = re.match(r" *\S+( \S+)?  +| *", line)  # a label has one or two words
     assert label is not None
     start, rest = label[0], line[label.end() :]
     is_row = bool(start.strip())

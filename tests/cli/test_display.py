@@ -55,7 +55,7 @@ def test_a_log_has_additional_lines_during_long_steps() -> None:
 
 
 def test_a_line_says_that_the_first_round_is_running_and_whose_models_a_score_is_for() -> None:
-    assert str(progress(0)).startswith("round 1/30 in progress  0:03 elapsed")
+    assert str(progress(0)).startswith("first round in progress  0:03 elapsed")
     step = Step(1, {"val_loss": 1, "val_own_loss": 2, "grown_loss": 3}, 0.5, [])
     line = "round 1/30  val_loss 1  val_loss (local models) 2  grown_loss 3  0:03 elapsed"
     assert str(Progress(3.0, "round", 1, 30, steps=[step])) == line

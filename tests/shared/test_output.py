@@ -47,6 +47,7 @@ def test_only_the_main_thread_ends_when_nobody_reads(
     ("line", "lines"),
     [
         ("short", ["short"]),
+        ("by all  a label of two words, too", ["by all  a label of two", "        words, too"]),
         ("error: write a name such as my_app.CNN", ["error: write a name such as", "  my_app.CNN"]),
         (
             "rounds  3 of fedavg, with well-known clients",

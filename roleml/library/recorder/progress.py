@@ -144,7 +144,7 @@ class Progress:
         last = measured.scores if measured else {}
         is_starting = self.total and not (self.done or self.steps or self.finished)
         parts = [
-            f"{self.unit} 1/{self.total:.10g} in progress" if is_starting else self.position,
+            f"first {self.unit} in progress" if is_starting else self.position,
             *(f"{title_of(name)} {value:.4g}" for name, value in list(last.items())[:MOST_METRICS]),
             f"(from {self.unit} {measured.number:.10g})"
             if measured and measured is not self.steps[-1]
