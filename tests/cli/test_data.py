@@ -30,7 +30,7 @@ UNDERSTOOD = """\
 t.csv    30 rows in 2 classes (ill, well): 21 training, 3 validation, 6 test
 clients  2 (north, south), with 7 to 14 training rows each
 target   label
-columns  numbers: age
+columns  numeric: age
 """
 PLOT = """
 client    samples  ill well

@@ -116,7 +116,7 @@ FEW = "client-level DP adds so much noise that models learn little with fewer th
             "updates",
             ["weight differences, then top-k sparsification to 7% (feedback: False)"],
         ),
-        ({"downloads": "half"}, "downloads", ["16-bit floats"]),
+        ({"downloads": "half"}, "downloads", ["weight differences, then 16-bit floats"]),
     ],
 )
 def test_the_lines_before_a_run_say_what_it_will_do(options: Any, label: str, texts: list[str]) -> None:

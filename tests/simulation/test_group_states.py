@@ -33,7 +33,7 @@ def wide() -> torch.nn.Module:
         ({"algorithm": "fedprox"}, ""),
         ({"algorithm": "scaffold"}, "has more than 32,000 bytes of state"),
         ({"algorithm": Counting}, "has an algorithm with a state"),
-        ({"optimizer": "adam"}, "an optimiser state of its own"),
+        ({"optimizer": "adam"}, "keeps a model or an optimiser state"),
         ({"updates": ["secure-sum"]}, "takes part in secure sums"),
     ],
 )
