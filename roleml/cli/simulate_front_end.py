@@ -15,7 +15,7 @@ from roleml.experiments.outcome import Outcome
 from roleml.experiments.validation import require_valid, validate
 from roleml.runs.run import Run
 from roleml.shared.interruptions import StopSignals
-from roleml.shared.output import fitted, streams_are_merged
+from roleml.shared.output import fitted
 from roleml.simulation import command_line
 from roleml.simulation.front_end import FrontEnd, Summaries
 
@@ -68,7 +68,7 @@ class CommandFrontEnd(FrontEnd[Summaries]):
                 say=self.say,
             )
         self._signals.hold()  # the run is complete, and only its report is left
-        if streams_are_merged() and "log_console_level" not in experiment.actor:
+        if "log_console_level" not in experiment.actor:  # logs and summary share standard output
             self._warnings_on_screen.extend(logged_warnings.texts())
         return outcome
 

@@ -269,9 +269,7 @@ def test_a_terminal_shows_the_reports_path_once(
 
 
 @pytest.mark.parametrize("is_merged", [False, True])
-def test_one_pipe_for_both_streams_gets_the_reports_path_and_a_warning_once(
-    tmp_path: Path, is_merged: bool
-) -> None:
+def test_a_pipe_gets_the_reports_path_and_a_warning_once(tmp_path: Path, is_merged: bool) -> None:
     rows = "".join(f"{number % 7},ward{number % 50},{number % 2}\n" for number in range(100))
     (tmp_path / "t.csv").write_text(f"x,ward,label\n{rows}")
     words = [
@@ -298,8 +296,9 @@ def test_one_pipe_for_both_streams_gets_the_reports_path_and_a_warning_once(
         text=True,
         check=True,
     )
-    for text in [done.stdout] if is_merged else [done.stdout, done.stderr]:
-        assert (text.count(str(Path("run", "report.html"))), text.count("'ward' is ignored")) == (1, 1)
+    page = str(Path("run", "report.html"))
+    assert (done.stdout.count(page), done.stdout.count("'ward' is ignored")) == (1, 1)
+    assert is_merged or done.stderr.splitlines()[-1] == page
 
 
 def test_a_simulation_is_recorded_with_its_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
