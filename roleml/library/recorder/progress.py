@@ -452,6 +452,6 @@ class PlainDisplay:
 
 
 def _describe_activity(members: Sequence[Member]) -> str:
-    """Return who is busy, for the line of a step that takes long."""
+    """Return who is busy during a long step."""
     busy = [member.name for member in members if member.busy]
     return f"still working: {some_of(busy)}" if busy else "waiting"
