@@ -16,7 +16,7 @@ _MOST_NAMES = 10
 #: The protection that `verify_keys: false` gives up. It goes with each mention of that rule.
 UNVERIFIED_KEYS_LIMIT = (
     "Whoever controls the hub or the broker, or runs signed code at the hub, can then read each site's "
-    "updates, and a stolen invitation takes over its name without anybody's consent"
+    "updates, and anyone who steals a site's invitation file can impersonate that site"
 )
 
 
@@ -81,6 +81,23 @@ class SiteAbsence(str, Enum):
     TIME_IS_UP = "ended by the site's 'max_seconds'"
 
 
+#: the words after a number of sites, for the stored reasons that do not fit there
+_ABSENT_SITES = {
+    SiteAbsence.LOCKED_OUT.value: "unable to log in to the broker",
+    SiteAbsence.NOT_APPROVED.value: "without the owner's approval",
+    SiteAbsence.KEY_NOT_ACCEPTED.value: "with a signing key that other sites have not accepted",
+    SiteAbsence.OTHER_KEY_RULE.value: "with a different 'verify_keys' setting from the other sites",
+    SiteAbsence.UNDECIDED.value: "yet to answer",
+    SiteAbsence.TOO_OLD.value: "with RoleML older than 1.1.0",
+    SiteAbsence.TIME_IS_UP.value: "past the owner's time limit for a run ('max_seconds')",
+}
+
+
+def describe_absences(counts: Mapping[str, int]) -> str:
+    """Return a text such as "3 offline; 1 yet to answer", given the number of sites for each reason."""
+    return "; ".join(f"{count:,} {_ABSENT_SITES.get(reason, reason)}" for reason, count in counts.items())
+
+
 #: the kinds that say why a hub has hidden scores, and the scores that are NaN then
 HIDING_KINDS = (CaveatKind.SMALL_TOTALS_HIDDEN, CaveatKind.PARTIAL_SUMS_HIDDEN)
 HIDDEN_NUMBERS = ("f1", "precision", "recall", "auc")
@@ -91,58 +108,63 @@ _TEXTS = {
         f"protocol. {UNVERIFIED_KEYS_LIMIT}"
     ),
     CaveatKind.R2_OF_ALL_PIXELS: (
-        "the clients' r2, and a baseline that follows from it, compare the model with one mean of all "
-        "pixels, not with the mean image. A fixed background can make it far higher than scikit-learn's r2"
+        "the clients' r2, and the baseline derived from it, compare the model with one mean of all pixels, "
+        "not with the mean image. A fixed background can make it far higher than scikit-learn's r2"
     ),
     CaveatKind.NOT_CONVERGED: (
-        "the weights have not converged, so they may differ from the fit on all rows; allow more 'rounds'. "
-        "A run without that option goes on until they converge, for up to 500 rounds, unless 'patience' or "
-        "'max_seconds' ends it"
+        "the weights have not converged, so they may differ from a central fit on all rows; allow more "
+        "'rounds'. Without that option, a run continues until they converge, for up to 500 rounds, unless "
+        "early stopping ('patience') or its time limit ('max_seconds') ends it"
     ),
     CaveatKind.NOT_CONVERGED_UNSCALED: (
-        "the weights may not have converged to the fit on all rows, and the scales of the sites' inputs are "
-        "unknown. Standardise the inputs, with 'normalize: true' or with the same constants at each site. "
-        "If they are standardised, allow more 'rounds'"
+        "the weights may not have converged to a central fit on all rows, and the scales of the sites' "
+        "inputs are unknown. Standardise the inputs, with 'normalize: true' or with the same constants at "
+        "each site. If they already are standardised, allow more 'rounds'"
     ),
     CaveatKind.FIT_APPROXIMATE: (
-        "the fit is approximate, so its weights may differ from the fit on all rows. That fit needs the "
-        "exact mean of all clients in each round, without noise, a deadline, sampling or compressed updates"
+        "the fit is approximate, so its weights may differ from a central fit on all rows. An exact fit "
+        "needs every client's exact update in each round: no DP noise, deadline, client sampling or "
+        "compression"
     ),
     CaveatKind.SUM_LIMIT_EXCEEDED: (
-        "secure aggregation excluded the clients whose updates exceed its 'limit', so the weights may be far "
-        "from the fit on all rows. Give 'secure-sum' 64 'bits' and a larger 'limit', or standardise the data"
+        "secure aggregation excluded the clients whose updates were too large to encode, so the weights may "
+        "be far from a central fit on all rows. Standardise the data, or give 'secure-sum' 64 'bits' and a "
+        "larger 'limit'"
     ),
     CaveatKind.FITS_AVERAGED: (
-        "the model is an average of the clients' separate fits, and not the fit on all rows. It loses the "
+        "the model is an average of the clients' separate fits, not a central fit on all rows. It loses the "
         "effect of any input that differs mainly between clients, such as a treatment that only some use"
     ),
     CaveatKind.BALANCED_BY_CLIENT: (
-        "class_weight='balanced' weighted the classes within each client, so the model differs from the "
-        "balanced fit on all rows; for that fit, pass the class weights as a dict"
+        "class_weight='balanced' weighted the classes within each client, so the model differs from a "
+        "balanced central fit on all rows; to get that fit, pass the class weights as a dict"
     ),
     CaveatKind.FIRST_ROUND_CHOSEN: (
         "the result is the first model that was validated: no later round beat its score, although the "
         'loss fell. To choose the model by its loss, write metric="loss"'
     ),
     CaveatKind.PARTIAL_SUMS_HIDDEN: (
-        "the confusion matrix, f1, precision, recall and auc of a secure sum that lacks a site are hidden, "
-        "since the difference of two sums would reveal that site. The loss replaces a hidden 'metric'"
+        "the confusion matrix, f1, precision, recall and auc are hidden for each evaluation that a site "
+        "missed, since comparing it with a complete one would reveal that site's counts. If 'metric' is a "
+        "hidden score, the best round is selected by loss"
     ),
     CaveatKind.RARE_VALUES_MAY_BE_REPLACED: (
-        "the rule 'min_count' of {sites} replaces a flag, category or missing value that is rare at a site, "
-        "so the weights and scores may lack its effect"
+        "the privacy rule 'min_count' of {sites} replaces very rare input values (a yes/no value, category "
+        "or missing value that only a few of a site's rows have) with typical ones, so the model may not "
+        "learn from them"
     ),
     CaveatKind.RARE_VALUES_UNPROTECTED: (
-        "RoleML at {sites} is too old to replace rare flags, categories and missing values under "
-        "'min_count', so the weights may reveal the rows that have them; install RoleML 1.1.0 or later there"
+        "RoleML at {sites} is too old to replace rare yes/no values, categories and missing values, as the "
+        "privacy rule 'min_count' requires, so the weights may reveal the rows that have them; install "
+        "RoleML 1.1.0 or later there"
     ),
     CaveatKind.RARE_TARGETS_MAY_BE_REPLACED: (
-        "the rule 'min_count' of {sites} replaces an outcome or label that is rare at a site, so the result "
-        "may lack it"
+        "the privacy rule 'min_count' of {sites} replaces an outcome or label that only a few of a site's "
+        "rows have with a common one, so the result may not reflect rare outcomes"
     ),
     CaveatKind.RARE_TARGETS_UNPROTECTED: (
-        "RoleML at {sites} is too old to replace a rare outcome or label under 'min_count', so the "
-        "result may reveal the rows that have it; install RoleML 1.1.0 or later there"
+        "RoleML at {sites} is too old to replace a rare outcome or label, as the privacy rule 'min_count' "
+        "requires, so the result may reveal the rows that have it; install RoleML 1.1.0 or later there"
     ),
     CaveatKind.UNKNOWN_CATEGORIES: (
         "at least a quarter of the rows{of_sites} have unknown categories in {names}, which count as "
@@ -153,23 +175,27 @@ _TEXTS = {
         "or unknown category"
     ),
     CaveatKind.SAMPLES_LEFT_OUT: (
-        "the scores lack at least a quarter of the samples{of_sites}, such as rows without a label, or "
+        "the scores exclude at least a quarter of the samples{of_sites}, such as rows without a label, or "
         "damaged images"
     ),
     CaveatKind.SMALL_TOTALS_HIDDEN: (
-        "the rule 'min_count' hides the confusion matrix, f1, precision, recall and auc of a split or site "
-        "with too few rows of a class. If 'metric' is hidden, the best round is selected by loss"
+        "the privacy rule 'min_count' hides the confusion matrix, f1, precision, recall and auc of a split "
+        "or site that has too few rows of a class. If 'metric' is a hidden score, the best round is selected "
+        "by loss"
     ),
     CaveatKind.RARE_ROWS_LEFT_OUT: (
-        "the rule 'min_count' of {sites} excluded the rows of rare classes, so the scores lack these rows"
+        "the privacy rule 'min_count' of {sites} dropped the classes that have very few rows at a site, so "
+        "the scores do not cover these rows"
     ),
     CaveatKind.RARE_ROWS_MAY_BE_MISSING: (
-        "the rule 'min_count' of {sites} leaves out the rows of rare classes, so the scores may lack rows"
+        "the test set may be incomplete: the privacy rule 'min_count' of {sites} leaves out any class that "
+        "has very few rows at a site, and sites do not reveal whether they dropped any, so the scores may "
+        "lack rows of rare classes"
     ),
     CaveatKind.WORSE_THAN_BASELINE: (
         "the model scores clearly worse than a trivial baseline, such as a constant prediction. Unless it "
         "favours a rare class on purpose, check the scales of its inputs and target, its loss, its learning "
-        "rate, and any noise"
+        "rate, and any DP noise"
     ),
     CaveatKind.CLASSES_NOT_TESTED: (
         "the scores include no samples of {names}, so they do not show whether the model recognises any"
@@ -177,11 +203,12 @@ _TEXTS = {
     CaveatKind.COLUMNS_LEFT_OUT: "the model does not use the columns that are missing at {sites}: {names}",
     CaveatKind.MAY_TEST_ON_TRAINED_ROWS: (
         "the data or their splits changed since the 'start_from' run, so its model may have been trained on "
-        "the test set; for an honest score, use a 'test' that no run has trained on"
+        "the test set; for an unbiased score, set 'test' to data that no run has trained on"
     ),
     CaveatKind.COMPARED_ON_TRAINED_ROWS: (
-        "the model in use may have been trained on rows of this test set, which favours it in the "
-        "comparison; for a fair one, split each run by time, with 'time_column' or 'window'"
+        "the model that the sites now use may have been trained on rows of this test set, which favours it "
+        "over the new model; for a fair comparison, split each run's data by time, with the option "
+        "'time_column' or 'window'"
     ),
     CaveatKind.FIRST_ITEMS_TESTED: (
         "the scores are based on the first items of a stream, which may differ from its later ones; pass "
@@ -192,22 +219,24 @@ _TEXTS = {
         "samples that it was evaluated on; pass separate data as 'validation' and 'test'"
     ),
     CaveatKind.STREAMS_MAY_BE_UNSTORED: (
-        "if the reader returns a stream, the older RoleML at {sites} evaluated on its first items, and did "
-        "not shuffle it; install RoleML 1.0.0 or later there"
+        "if your 'reader' returns a stream, the older RoleML at {sites} evaluated on its first items, and "
+        "did not shuffle it; install RoleML 1.0.0 or later there"
     ),
     CaveatKind.AUGMENTATION_MAY_BE_PUBLIC: (
-        "if the reader's dataset draws random numbers, the older RoleML at {sites} may have used a public "
-        "seed for them, which weakens the protection of records; install RoleML 1.0.0 or later there"
+        "if the dataset from your 'reader' draws random numbers, the older RoleML at {sites} may have used a "
+        "public seed for them, which weakens record-level DP; install RoleML 1.0.0 or later there"
     ),
-    CaveatKind.SITES_NOT_TESTED: "the clients' scores lack the samples of {sites}",
+    CaveatKind.SITES_NOT_TESTED: ("the clients' scores do not include the samples of {sites}"),
+    # Hubs also send this one as a warning, which is recognised by its text. So the text must not change.
     CaveatKind.BEGAN_WITHOUT_SITES: (
         "the run began without {sites} ({reason}), so its result lacks those data"
     ),
     CaveatKind.ENDED_WITHOUT_SITES: (
-        "the run ended without {sites} ({reason}), so its result may lack those data"
+        "the run ended without {sites} ({reason}), so its result may not include their data"
     ),
     CaveatKind.CLIENTS_WITHOUT_SAMPLES: (
-        "the data have no usable samples for {names}, so the result lacks each such client; check its data"
+        "the data have no usable samples for {names}, so the run had to do without each of these clients; "
+        "check their data"
     ),
     CaveatKind.LAYERS_OF_TWO_ROUNDS: (
         "the personal models combine the shared weights of the best round with the personal layers of the "
@@ -227,7 +256,7 @@ _TEXTS = {
 #: the text of `MAY_TEST_ON_TRAINED_ROWS` if it names sites
 _CHANGED_DATA = (
     "the data of {sites} changed during the run, so the model may have been trained on rows that later "
-    "validated or tested it; for an honest score, use a 'test' that no run has trained on"
+    "validated or tested it; for an unbiased score, set 'test' to data that no run has trained on"
 )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Mapping
 
+from roleml.library.caveats import describe_absences
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, PREFIXES, part_of, plain_name
 from roleml.runs.notes import Line
 from roleml.runs.reading.contributions import describe_imbalance
@@ -75,12 +76,12 @@ def fleet_lines(fleet: FleetSummary) -> Iterator[Line]:
     text = (
         f"{fleet.fitting:,} in the fleet; {fleet.trained:,} trained, and {fleet.tested:,} evaluated the model"
     )
-    if fleet.tested:
-        text += f" (sample_size {fleet.sample_size:,})"
+    if fleet.tested and fleet.fitting > fleet.sample_size:
+        text += f" (a sample of up to {fleet.sample_size:,}; to use more, raise 'sample_size')"
     yield "sites", f"{text}; sites that are often online have more influence"
     if fleet.absent:
         by_count = sorted(fleet.absent.items(), key=lambda item: -item[1])
-        yield "absent", "at the end, " + "; ".join(f"{reason}: {count:,}" for reason, count in by_count)
+        yield "absent", f"sites at the end of the run: {describe_absences(dict(by_count))}"
 
 
 def cost_lines(cost: Cost | None) -> Iterator[Line]:

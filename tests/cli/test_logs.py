@@ -76,5 +76,5 @@ def test_only_lines_of_the_level_count_towards_the_number(
     assert main(["logs", "--actor", "b", "-n", "3", "--for", "5", "--json"]) == 0
     said = capsys.readouterr()
     assert [json.loads(line)["level"] for line in said.out.splitlines()] == ["INFO", "UNKNOWN", "INFO"]
-    assert said.err.splitlines()[2:] == ["b left out 7 lines"]
+    assert said.err.splitlines()[2:] == ["b dropped 7 lines"]
     assert (application.now_s, application.followed) == (100, ["logged b/actor at 100"])

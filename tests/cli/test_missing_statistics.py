@@ -49,7 +49,7 @@ def test_doctor_says_that_a_backlog_is_unknown(uncounted: Pages) -> None:
     told = {(each.level, each.subject): each.text for each in findings(uncounted, "app")}
     assert "rabbit@one has no statistics" in told["warning", "statistics"]
     assert "unknown whether requests wait for off:" in told["warning", "consumers"]
-    assert "those of 1 actors are unknown" in told["ok", "versions"]
+    assert "the versions of 1 actors are unknown" in told["ok", "versions"]
     assert ("ok", "consumers") not in told
     assert ("ok", "node") not in told
 

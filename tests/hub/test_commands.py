@@ -101,7 +101,8 @@ def test_submit_sends_the_wishes_and_waits_for_the_answers_of_the_devices(
     hub.states = [replace(QUEUED, undecided=["north"]), replace(RUNNING, refusals={"south": "no"}), FINISHED]
     wishes = "--devices n.* --label gpu --label eu --at-least 2 --share".split()
     assert main(["submit", "study.yaml", *wishes]) == 0
-    assert capsys.readouterr() == ("7\n", "run 7 running\n  south: no\n")
+    submitted = "submitted as run 7 (the ID is repeated on stdout, for scripts)\n"
+    assert capsys.readouterr() == ("7\n", f"{submitted}run 7 running\n  south: no\n")
     ((fleet, actors),) = [(each.fleet, each.actors) for each in hub.orders]
     assert (fleet.devices, fleet.labels, fleet.at_least, fleet.share) == ("n.*", ["gpu", "eu"], 2, True)
     assert actors == ["c1", "c2"]
@@ -150,7 +151,7 @@ def test_watch_prints_each_change_once_and_then_the_result(
     assert main(command) == 0
     lines = capsys.readouterr().err.splitlines()
     if command[0] == "submit":
-        assert lines.pop(0) == "submitted as run 7; watching it"
+        assert lines.pop(0) == "submitted as run 7 (the ID is repeated on stdout, for scripts)"
     assert lines[:6] == [
         "queued",
         "running  round 1/2  1 of 1 site  0:00",

@@ -43,9 +43,12 @@ KNOWN_SCORES = {
     "bb80bcb1": ("bb80bcb/runs/lasso-complete", "0.9567"),
     "5bfe1437": ("5bfe143/runs/empty-complete", "0.5173"),
 }
-#: styles, scripts, a line that 8cd27e4 does not have, and the version in the caveat on FedBN's two rounds
+#: styles, scripts, a line that 8cd27e4 does not have, the version in the caveat on FedBN's two rounds, and
+#: the default limit of an open run's final test, which is now only shown for a larger fleet
 NOT_COMPARED = re.compile(
-    r"<(style|script)\b.*?</\1>|took part</dt><dd>.*?</dd>|repeat the run with RoleML 1\.1\.0", re.DOTALL
+    r"<(style|script)\b.*?</\1>|took part</dt><dd>.*?</dd>|repeat the run with RoleML 1\.1\.0"
+    r"|\(sample_size 100\)",
+    re.DOTALL,
 )
 #: the counts of secure sums that the reports of releases showed as scores
 COUNTS = re.compile(r"<li><b>\d+</b>train_samples</li>|coordinator clients\.\w+\.count was always \d+\.")

@@ -94,10 +94,10 @@ def run_submit(arguments: argparse.Namespace) -> int:
             say("the hub is offline; the broker stores the run, which gets its id when the hub is back")
             return 3 if arguments.watch else 0
         with _advice_on_interruption(number):
+            say(f"submitted as run {number} (the ID is repeated on stdout, for scripts)")
             print(number, flush=True)
             notes.send_to_hub(client, number)
             if arguments.watch:
-                say(f"submitted as run {number}; watching it")
                 return _watch_until_result(client, number)
             view = client.wait(number, lambda view: not view.undecided, ANSWER_S)
     state, *refusals = state_and_refusals(view)

@@ -105,13 +105,16 @@ def _range_warnings(plan: Plan, data: Data | None) -> Iterator[str]:
     used = {key_of(name) for name in (*(column.name for column in schema.inputs), *schema.target)}
     unused = [name for name in ranges if key_of(name) not in used]
     if unused:
-        yield f"'valid' names {some(map(repr, unused))}, which the model does not use; remove or correct it"
+        yield (
+            f"the option 'valid' has a range for {some(map(repr, unused))}, which the model does not use; "
+            "remove the range, or correct the column's name"
+        )
     spoilt = columns_with_invalid_scale(schema, ranges)
     if spoilt and not plan.options.test_only:
         origin = "'start_from'" if plan.options.start_from else "'schema'"
         yield (
             f"the scale of {some(map(repr, spoilt))} comes from {origin}, and was measured on values outside "
-            f"the range in 'valid'; to measure it again, train once without {origin}"
+            f"the range that the option 'valid' allows; to measure it again, train once without {origin}"
         )
 
 

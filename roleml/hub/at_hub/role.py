@@ -50,6 +50,7 @@ from roleml.hub.common.messages import (
     from_mapping,
 )
 from roleml.hub.common.notices import LEAVING, listen_for_notices, send_notice
+from roleml.hub.common.reasons import display_reason
 from roleml.hub.common.record import UNVERIFIED, Line, Record, gap_warnings
 from roleml.hub.common.shortage import smaller_run_advice
 from roleml.hub.common.submission import RESERVED, Packed, Study, Submission
@@ -244,9 +245,8 @@ class Hub(Role, Runnable):
             return stored
         for each in state.tickets:
             if before.get(each.number) != now.get(each.number):
-                logger.info(
-                    "run %d of %s: %s", each.number, each.owner, f"{each.state}; {each.reason}".strip("; ")
-                )
+                status = f"{each.state}; {display_reason(each.reason)}".strip("; ")
+                logger.info("run %d of %s: %s", each.number, each.owner, status)
         self.changed.emit({})
         return stored
 

@@ -20,6 +20,8 @@ from roleml.shared.units import counted, some_of
 
 #: the sites' warnings about their data, such as the notes on leaks, that stand below a result
 _MOST_OF_DATA = 10
+#: the words for a data set that a site offers under any name
+_FOR_ALL_RUNS = "the local data that its owner provides for all runs"
 
 
 def summary_lines(run: Run) -> Iterator[Line]:
@@ -68,10 +70,7 @@ def data_set_lines(sites: Iterable[Site]) -> Iterator[Line]:
     for site in sites:
         asked = repr(site.asked_for)
         if site.data_sets is not None:
-            names = [
-                f"its default data set when asked for {asked}" if name == ANY else repr(name)
-                for name in site.data_sets
-            ]
+            names = [_FOR_ALL_RUNS if name == ANY else repr(name) for name in site.data_sets]
             text = f"used {' and '.join(names) or 'none of its data sets'}"
         elif site.failure:
             text = f"was asked for {asked}"
@@ -89,8 +88,8 @@ def _describe_data_sets(sites_by_name: Mapping[str, int]) -> str:
     """Name the data sets that the sites of an open run read. A restart of the hub can lose some reports."""
     texts = []
     for name, count in sorted(sites_by_name.items(), key=lambda item: -item[1]):
-        sites = "the sites" if len(sites_by_name) == 1 else f"at least {counted(count, 'site')}"
-        texts.append(f"{sites} used {'their default data set' if name == ANY else repr(name)}")
+        sites = "each site" if len(sites_by_name) == 1 else f"each of at least {counted(count, 'site')}"
+        texts.append(f"{sites} used {_FOR_ALL_RUNS if name == ANY else repr(name)}")
     return some_of(texts)
 
 

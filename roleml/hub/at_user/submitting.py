@@ -143,14 +143,14 @@ class Preparation:
     def _start_from(self, name: str, model: DeliveredModel | None, folder: Path) -> None:
         """Replace `start_from: {delivered: NAME}` by a copy of that model in a folder, and check the run."""
         if model is not None:
-            self._say(f"the run starts from the model {name} of run {model.offer.number}")
+            self._say(f"the run starts from the model {name!r} of run {model.offer.number}")
         elif self._draft.options.get("test_only"):
             raise CommandError(
-                f"there is nothing to test, since no model named {name} is in use at these sites"
+                f"there is nothing to test, since no model named {name!r} is in use at these sites"
             )
         else:
             self._say(
-                f"note: no model named {name} is in use at these sites yet, so the run starts from scratch"
+                f"note: no model named {name!r} is in use at these sites yet, so the run starts from scratch"
             )
         self._draft = self._draft.with_options(start_from=model and str(model.write_into(folder)))
         self.check()
@@ -173,7 +173,7 @@ class Preparation:
             in_use = DeliveredModel.fetch(client, name, fleet)
         if in_use is None:
             self._say(
-                f"no model named {name} is in use yet, so the new one is compared only with a trivial "
+                f"no model named {name!r} is in use yet, so the new one is compared only with a trivial "
                 "baseline"
             )
             return submission
@@ -281,7 +281,7 @@ class Preparation:
             return
         effects = [
             "it drops rare classes, and a validation or test set that is too small",
-            "in tables and arrays, it replaces a flag, category or missing value that is rare at a site",
+            "in tables and arrays, it replaces a site's rare yes/no values, categories and missing values",
             "in a target of numbers or of several labels, it replaces a value that is rare at a site",
         ]
         if not draft.options.get("drop_last"):
@@ -385,11 +385,11 @@ class Preparation:
             study = replace(study, settings=study_settings(draft.options))
             number = _queue_first_run(client, study.submission())
             self._say(
-                f"run {number} is a preliminary study that collects the sites' columns, categories and "
-                "scales; training follows"
+                f"training needs the sites' columns, categories and scales, so run {number} first studies "
+                "their data"
             )
         to_continue = f"to continue, add --study {number}"
-        to_reuse = f"; to reuse the study, add --study {number}"
+        to_reuse = f". To reuse this study next time, add --study {number}"
         if draft.from_python:
             to_continue = f"to end it: roleml stop {number}"
             to_reuse = ""
@@ -404,7 +404,7 @@ class Preparation:
         if "sampled_from" in statistics.study:
             sites = f"{len(statistics.study['clients']):,} of {statistics.study['sampled_from']:,} sites"
         inputs = ", ".join(column["name"] for column in schema["inputs"])
-        self._say(f"the study of {sites} found the input columns {inputs}{to_reuse}")
+        self._say(f"studied {sites}; the model's input columns are {inputs}{to_reuse}")
         if schema["task"] == "classification" and not draft.options.get("classes"):
             self._say(f"note: {describe_classes(schema['classes'])}")
         return schema
@@ -438,7 +438,10 @@ def _note_on_draws(draft: Draft) -> str:
     """Return how to repeat a run's draws of sites, or how to vary them if the run delivers, or ""."""
     fleet = draft.fleet
     if fleet.draw_seed is not None:
-        return f"to select the same sites again, set 'draw_seed: {fleet.draw_seed}' in 'fleet'"
+        return (
+            "each round's sites are chosen at random; to repeat this run's choices, use the seed "
+            f"'draw_seed: {fleet.draw_seed}' in your 'fleet' settings"
+        )
     options = draft.options
     seed = options.get("seed", value_at(draft.config, "experiment", "seed"))
     if not fleet.deliver_as or not options.get("per_round") or seed == -1:

@@ -79,7 +79,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
     if view.delivery.startswith(UNDELIVERABLE):
         say(view.delivery)
     elif view.held_back:
-        say(f"warning: {view.delivery}")
+        say(f"warning: {display_reason(view.delivery)}")
     elif view.delivery:  # right after the end, its count would always be zero
         news = (
             "the model is ready, and the sites are downloading it"

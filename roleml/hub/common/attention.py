@@ -30,7 +30,7 @@ def _problems_of(device: DeviceView) -> list[tuple[str, str]]:
         verb = "refused" if failure.is_refusal else "failed in"
         found.append(("failure", f"{verb} run {failure.run}: {failure_cause(failure)}"))
     found += [
-        ("model", f"is missing {model.owner}/{model.name} from run {model.offered}: {model.problem}")
+        ("model", f"is missing '{model.owner}/{model.name}' from run {model.offered}: {model.problem}")
         for model in device.models
         if model.problem
     ]

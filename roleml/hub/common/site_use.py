@@ -21,10 +21,17 @@ _PROTECTIONS = {
     r"noise that (.+) adds for each record": r"record-level DP, with noise added by \1",
     r"noise that (.+) adds for the whole site": r"client-level DP, with noise added by \1",
     r"this device": "this site",
-    r"min_count (\d+)": r"at least \1 rows per class, category or batch (min_count)",
+    r"min_count (\d+)": r"this site drops or hides classes and categories with fewer than \1 rows",
 }
 #: the meanings of the library's roles whose names say little
-_ROLES = {"epoch": "RoleML's standard trainer", "record-trainer": "RoleML's DP-SGD trainer"}
+_ROLES = {
+    "epoch": "standard trainer",
+    "record-trainer": "DP-SGD trainer",
+    "script": "runner for training scripts",
+    "tester": "model evaluator",
+    "statistics-client": "client for statistics",
+    "tree-client": "client for decision trees",
+}
 
 
 @dataclass(frozen=True)
@@ -107,7 +114,7 @@ class Use:
     def lines(self) -> list[tuple[str, str]]:
         """Return labelled lines for the owner of the site."""
         purpose = self.purpose and f'"{self.purpose}" (the submitter\'s words)'
-        delivers = self.delivers and f"the final model, which this site stores as {self.delivers}"
+        delivers = self.delivers and f"the final model, which this site stores as {self.delivers!r}"
         if self.only_delivers:
             data = "none: the run has finished, and no part of it runs here"
             return [("purpose", purpose), ("model", self.model), ("delivers", delivers), ("data", data)]
@@ -118,7 +125,7 @@ class Use:
             sandbox = f"on: it hides your other files and your network. {SANDBOX_LIMIT}"
         elif self.signed:
             code = "the submitter's signed code, with all of this site's permissions"
-            sandbox = "off: the code can reach your other files and your network"
+            sandbox = "off: the code can reach your other files and your network, and bypass your rules"
         other_sites = "the hub did not name them"
         smallest_sum = ""
         if self.is_open:
@@ -128,7 +135,7 @@ class Use:
             )
             smallest_sum = f"each secure sum combines at least {self.smallest_sum} sites"
             if self.smallest_sum == 1:
-                smallest_sum = "no secure aggregation, so the hub sees each of this site's updates"
+                smallest_sum = "not secure, so the hub sees each of this site's updates and scores"
         elif self.other_sites is not None:
             other_sites = f"{', '.join(self.other_sites) or 'none'} {HUBS_WORD}"
         rounds = f"{self.rounds} {HUBS_WORD}" if self.rounds else ""
@@ -144,7 +151,11 @@ class Use:
         protection = "; ".join(each for each in self.protection if each != SANDBOX)  # it hides no data
         for stored, shown in _PROTECTIONS.items():
             protection = re.sub(stored, shown, protection)
-        roles = [f"{each} ({_ROLES[each]})" if each in _ROLES else each for each in self.roles]
+        if self.epsilon is not None and any(each.startswith("min_count") for each in self.protection):
+            protection += ", unless its DP noise is strong enough to protect them"
+        roles = [
+            f"RoleML's {_ROLES[each]} (class {each!r})" if each in _ROLES else each for each in self.roles
+        ]
         return [
             ("purpose", purpose),
             ("model", self.model),
@@ -153,16 +164,19 @@ class Use:
             ("rounds", rounds),
             ("other sites", other_sites),
             ("each round", self.rows_per_round and f"{self.rows_per_round} {HUBS_WORD}"),
-            ("roles", ", ".join(roles)),
+            ("runs here", ", ".join(roles)),
             ("code", code),
             ("sandbox", sandbox),
-            ("digest", self.code_digest),
+            ("code digest", self.code_digest),
             ("data", ", ".join(self.data) or "none"),
             ("reader", self.reader),
             ("columns", columns),
-            ("valid", ranges and f"{ranges}; other values count as missing"),
+            ("valid range", ranges and f"{ranges}; other values count as missing"),
             ("protection", protection or "none"),
-            ("sums", smallest_sum),
-            ("keys", "" if self.verify_keys else f"not verified. {UNVERIFIED_KEYS_LIMIT}"),
+            ("aggregation", smallest_sum),
+            (
+                "keys",
+                "" if self.verify_keys else f"not verified, so you trust the hub. {UNVERIFIED_KEYS_LIMIT}",
+            ),
             ("epsilon", epsilon),
         ]

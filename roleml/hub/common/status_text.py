@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import datetime
-import json
 import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
-from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView, SiteFailure, SiteModel
+from roleml.hub.common.messages import (
+    HUB,
+    OPEN,
+    DeviceView,
+    Overview,
+    RunView,
+    SiteDescription,
+    SiteFailure,
+    SiteModel,
+)
 from roleml.hub.common.reasons import display_reason
-from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT
+from roleml.hub.common.rule_text import describe_rule
+from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT, SiteAbsence, describe_absences
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.transfers import transfer_lines
 from roleml.shared.printable import printable
@@ -29,15 +38,12 @@ _PASSED_ON = re.compile(r"(?P<actor>[\w.@-]+)/[\w.-]+ raised (?=\w)")
 _PLAIN_TYPE = re.compile(r"^((Caller|Handler|Runtime|Value)Error: )+")
 _MOST_CLASSES = 20
 #: the characters of a site's last failure in a list of sites
-_LONGEST_CAUSE = 200
+_LONGEST_CAUSE = 240
 _SITE_STATES = ("busy", "free", "paused", "offline", "invited")
-#: the meanings of a site's rules, for a user who has never seen a site's file
-_RULE_MEANINGS = {
-    "min_count": "minimum rows per class, category or batch",
-    "requires": "protection that every run must use",
-    "epsilon": "total privacy budget",
-    "max_seconds": "time limit per run",
-    "approve": "the owner must approve each run",
+#: the purposes of the runs that precede a training run, by the end of their names
+_PRELIMINARY = {
+    "-schema": "collects the sites' columns, categories and scales before a training run",
+    "-format": "asks the sites for the shape of their samples before a training run",
 }
 
 
@@ -52,7 +58,7 @@ def progress_cells(run: RunView) -> list[str]:
         return [run.position, metric, "", ""]
     sites = f"{run.present} of {counted(len(run.hosts), 'site')}"
     if run.fleet is not None:
-        sites = f"fleet of {run.fleet.fitting:,}"  # not all of them have taken part
+        sites = counted(run.fleet.fitting, "eligible site")  # not all of them have taken part
         if run.state in OPEN:
             sites = f"{run.fleet.available} of {counted(run.fleet.fitting, 'site')} available"
     return [run.position, metric, sites, clock(run.seconds)]
@@ -63,10 +69,15 @@ def describe_fleet(run: RunView) -> str:
     fleet = run.fleet
     if fleet is None or not fleet.fitting or not (run.state in OPEN or fleet.absent):
         return ""
-    active = f", {fleet.active} active" if run.state == "running" else ""
-    absent = "".join(f"; {reason}: {count}" for reason, count in fleet.absent.items())
-    when = "fleet" if run.state in OPEN else "fleet at the end"
-    text = f"{when}: {fleet.available} of {counted(fleet.fitting, 'site')} available{active}{absent}"
+    if not fleet.available and fleet.absent.keys() == {SiteAbsence.UNDECIDED.value} and run.reason:
+        return ""  # the reason says that the sites are being asked
+    text = f"{fleet.available} of {counted(fleet.fitting, 'site')} available"
+    if run.state not in OPEN:
+        text += " at the end"
+    elif run.state == "running" and fleet.active:
+        text += f", {fleet.active} currently selected"
+    if fleet.absent:
+        text += f"; {describe_absences(fleet.absent)}"
     return f"{text} (a failing site counts as available while it is online)" if run.failures else text
 
 
@@ -87,10 +98,14 @@ def state_and_refusals(run: RunView) -> list[str]:
         origin = run.hosts.get(actor, machine)
         if origin in run.refusals:  # that site has a line of its own
             origin = machine
-        causes[origin] = display_reason(cause)
+        causes[origin] = cause
     return [
         joint.join(filter(None, [run.state, reason])),
-        *(f"{who}: {obstacle}" for who, why in _group_causes(run, causes) for obstacle in why.split(ALSO)),
+        *(
+            f"{who}: {display_reason(obstacle)}"
+            for who, why in _group_causes(run, causes)
+            for obstacle in why.split(ALSO)
+        ),
     ]
 
 
@@ -137,28 +152,54 @@ def run_table(runs: Sequence[RunView]) -> list[str]:
     if not runs:
         return ["no runs; 'roleml submit FILE' queues one"]
     rows = [[str(run.number), run.owner, run.name, run.state, *progress_cells(run)] for run in runs]
-    head, *rest = align_columns(["ID WHO NAME STATE PROGRESS METRIC SITES TIME".split(), *rows])
+    head, *rest = align_columns(["ID SUBMITTER NAME STATE PROGRESS METRIC SITES DURATION".split(), *rows])
     lines = [head]
     for run, row in zip(runs, rest, strict=True):
-        lines += [row, *(printable(f"    {text}") for text in explain_state(run))]
+        purpose = [text for end, text in _PRELIMINARY.items() if run.name.endswith(end) and not run.metrics]
+        lines += [row, *(printable(f"    {text}") for text in (*purpose, *explain_state(run)))]
     return lines
 
 
 def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> list[str]:
-    """Return a row for each site. With `details`, its data sets and rules follow below it."""
+    """Return a row for each site. With `details`, add its history and rules, with shared ones last."""
     if not devices:
         return ["no sites; 'roleml join' adds this machine"]
-    rows = [[each.name, ",".join(each.labels), each.version, each.state, each.detail] for each in devices]
+    rows = [
+        [each.name, ",".join(each.labels), each.version, display_state(each.state), each.detail]
+        for each in devices
+    ]
     head, *rest = align_columns([["SITE", "LABELS", "VERSION", "STATE", ""], *rows])
     lines = [head]
+    shared = _shared_rules(devices) if details else []
     for device, row in zip(devices, rest, strict=True):
         lines.append(row)
         if details:
-            facts = [*device_history(device), *device_details(device)]
-            lines += [printable(f"    {label:<13}{text}") for label, text in facts]
+            own = [line for line in device_details(device) if line not in shared]
+            lines += _indent_facts([*device_history(device), *own])
         elif device.warning:
             lines.append(printable(f"    warning: {device.warning}"))
+    if shared:
+        count = sum(each.site is not None for each in devices)
+        which = "" if count == len(devices) else " that show you their rules"
+        lines += [f"at all {count:,} sites{which}:", *_indent_facts(shared)]
     return lines + (unverified_keys_lines(devices) if details else _consent_lines(devices))
+
+
+def _shared_rules(devices: Sequence[DeviceView]) -> list[tuple[str, str]]:
+    """Return the lines on data sets and rules that all sites have in common, if several describe theirs."""
+    described = [_data_and_rules(each.site) for each in devices if each.site is not None]
+    if len(described) < 2:
+        return []
+    return [line for line in described[0] if all(line in lines for lines in described)]
+
+
+def _indent_facts(facts: Sequence[tuple[str, str]]) -> list[str]:
+    return [printable(f"    {label:<13}{text}") for label, text in facts]
+
+
+def display_state(state: str) -> str:
+    """Return the word for a site's state. Programs get `free` for an idle site."""
+    return "idle" if state == "free" else state
 
 
 def group_sites(devices: Sequence[DeviceView]) -> dict[str, list[DeviceView]]:
@@ -172,7 +213,7 @@ def group_sites(devices: Sequence[DeviceView]) -> dict[str, list[DeviceView]]:
 def _fleet_table(devices: Sequence[DeviceView]) -> list[str]:
     """Return a row for each state of a large fleet's sites, with their warnings."""
     rows = [
-        [str(len(group)), state, abbreviate_names([each.name for each in group])]
+        [str(len(group)), display_state(state), abbreviate_names([each.name for each in group])]
         for state, group in group_sites(devices).items()
     ]
     lines = align_columns([["SITES", "STATE", ""], *rows])
@@ -207,8 +248,8 @@ def device_history(device: DeviceView) -> list[tuple[str, str]]:
 
 
 def _describe_model(model: SiteModel) -> str:
-    """Return a text such as "alice/wear from run 3; update to run 5: pending"."""
-    name = f"{model.owner}/{model.name}"
+    """Return a text such as "'alice/wear' from run 3; update to run 5: pending"."""
+    name = f"'{model.owner}/{model.name}'"
     text = f"no {name}" if model.run is None else f"{name} from run {model.run}"
     if model.problem:
         return f"{text}; update to run {model.offered}: {model.problem}"
@@ -233,20 +274,22 @@ def device_details(device: DeviceView) -> list[tuple[str, str]]:
         lines.append(("warning", device.warning))
     if device.unaccepted_keys:
         lines.append(("keys", f"has not accepted the key of {abbreviate_names(device.unaccepted_keys)}"))
-    site = device.site
-    if site is None:
-        return lines
+    return lines if device.site is None else lines + _data_and_rules(device.site)
+
+
+def _data_and_rules(site: SiteDescription) -> list[tuple[str, str]]:
+    """Return a labelled line for each of a site's data sets and rules."""
+    lines = []
     for name in site.data:
-        text = "one data set, used for every run" if name == "*" else name
+        text = name
+        if name == "*":
+            text = "a data set for any other name" if site.data[1:] else "one data set, used for every run"
         if name in site.restricted:
             text += ", with some columns withheld"
         if name in site.budget_left:
             text += f", with about {site.budget_left[name]:.3g} of its epsilon left"
         lines.append(("data", text))
-    for key, rule in site.rules.items():
-        text = json.dumps(rule, ensure_ascii=False, default=str, skipkeys=True).replace('"', "")
-        lines.append((key, f"{text} ({_RULE_MEANINGS[key]})" if key in _RULE_MEANINGS else text))
-    return lines
+    return lines + [(key, describe_rule(key, rule)) for key, rule in site.rules.items()]
 
 
 def unverified_keys_lines(devices: Sequence[DeviceView]) -> list[str]:
@@ -299,5 +342,7 @@ def _group_causes(run: RunView, causes: Mapping[str, str]) -> list[tuple[str, st
 
 
 def align_columns(rows: list[list[str]]) -> list[str]:
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return [printable("  ".join(map(str.ljust, row, widths)).rstrip()) for row in rows]
+    """Format a table whose first row is its header, without the columns that are empty below it."""
+    columns = [column for column in zip(*rows, strict=True) if any(column[1:])]
+    widths = [max(map(len, column)) for column in columns]
+    return [printable("  ".join(map(str.ljust, row, widths)).rstrip()) for row in zip(*columns, strict=True)]

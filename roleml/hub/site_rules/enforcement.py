@@ -396,10 +396,15 @@ def describe_rules(settings: DeviceSettings) -> Iterator[str]:
             "in its file"
         )
         return
-    rules = [
-        f"min_count {settings.least_rows}" if rule == "min_count" else rule
-        for rule in settings.rules_in_force
-    ]
-    yield f"this site's rules: {', '.join(rules + ['approve'] * settings.approve)}"
+    meanings = {
+        "min_count": f"a minimum group size of {settings.least_rows} rows",
+        "columns": "restricted columns",
+        "requires": "mandatory protection",
+        "epsilon": "a privacy budget",
+        "max_seconds": "a time limit",
+        "approve": "your approval of each run",
+    }
+    rules = [*settings.rules_in_force, *["approve"] * settings.approve]
+    yield f"this site's rules: {', '.join(f'{meanings[rule]} ({rule})' for rule in rules)}"
     if settings.epsilon is not None:
         yield f"this site tracks its spent epsilon in {settings.own_folder / LEDGER}; never delete that file"

@@ -121,7 +121,10 @@ class KeysInUse:
 
     def describe(self, device_folder: Path) -> list[str]:
         """Return lines with the fingerprint, its meaning, and the command that confirms it."""
-        lines = [f"the signing keys of {self.site_names} have the fingerprint {self.fingerprint}."]
+        lines = [
+            "sites identify each other in secure aggregation by their signing keys. Together, the keys of "
+            f"{self.site_names} have the fingerprint {self.fingerprint}."
+        ]
         lines += self.describe_trust()
         if self.needs_confirmation:
             # Only a change that waits for consent has a complete command, so the two cannot be confused.

@@ -12,6 +12,7 @@ from roleml.hub.common.status_text import (
     abbreviate_names,
     device_details,
     device_history,
+    display_state,
     explain_state,
     group_sites,
     local_time,
@@ -84,7 +85,9 @@ def _sites_section(devices: list[DeviceView]) -> str:
     for state, group in group_sites(devices).items():
         lines = [(each.name, _site_facts(each)) for each in group]
         names = abbreviate_names([each.name for each in group])
-        rows.append(folded_row(counted(len(group), "site"), state, names, labelled_list(lines)))
+        rows.append(
+            folded_row(counted(len(group), "site"), display_state(state), names, labelled_list(lines))
+        )
     return "".join(rows) + note("To see each site's data sets and rules, run: roleml devices")
 
 
@@ -178,7 +181,8 @@ def _submission_time(run: RunView) -> str:
 
 def _device_card(device: DeviceView) -> str:
     return (
-        f'<div class="card"><div class="row"><b>{escape(device.name)}</b>{state_badge(device.state)}</div>'
+        f'<div class="card"><div class="row"><b>{escape(device.name)}</b>'
+        f"{state_badge(display_state(device.state))}</div>"
         f"{note(join_facts(*device.labels, device.version))}{note(device.detail)}"
         f"{labelled_list([*device_history(device), *device_details(device)])}</div>"
     )

@@ -147,7 +147,9 @@ def _keys_in_use_card(keys: KeysInUse) -> str:
 
 def _key_change_card(change: KeyChange) -> str:
     """Return the HTML that asks for the owner's consent to new keys, or offers to drop removed ones."""
-    title = "Removed keys (no action needed)" if change.only_removes else "Keys waiting for your consent"
+    title = "Keys waiting for your consent"
+    if change.only_removes:
+        title = "Keys that the hub removed, but this site still accepts"
     return (
         f'<h2>{title}</h2><div class="card">'
         + labelled_list([("sites", change.summary), ("fingerprint", change.fingerprint)])

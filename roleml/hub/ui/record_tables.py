@@ -45,7 +45,7 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
         evidence = HUBS_WORD
         if run.use.signed and not run.use.code_digest:
             evidence = "(signed with a key that you trust)"
-        lines += [("submitter", f"{run.owner} {evidence}"), ("does", "; ".join(work)), *run.use.lines()]
+        lines += [("submitter", f"{run.owner} {evidence}"), ("task", "; ".join(work)), *run.use.lines()]
         lines.append(("files", str(record.files_of(run))))
     if run.is_open:
         lines.append(
@@ -159,7 +159,8 @@ def site_table(record: SiteRecord, runs: Sequence[SiteRun], *, in_full: bool = F
     if not runs:
         return [f"no run has been offered to the site in {record.folder} yet"]
     rows = [[run.id, run.owner, run.name, run.state, *run_figures(run)] for run in runs]
-    head, *rest = align_columns(["ID WHO NAME STATE SINCE UNTIL SENT EPSILON".split(), *rows])
+    header = ["ID", "SUBMITTER", "NAME", "STATE", "DATE", "ENDED", "UPLOADED", "EPSILON SPENT"]
+    head, *rest = align_columns([header, *rows])
     lines = [head]
     one_waits = any(run.state == "waiting" for run in runs)
     for run, row in zip(runs, rest, strict=True):
@@ -187,7 +188,7 @@ def line_table(lines: Sequence[Line]) -> list[str]:
         ]
         for each in lines
     ]
-    return align_columns([[*"TIME ID WHO NAME EVENT BY".split(), ""], *rows])
+    return align_columns([[*"TIME ID SUBMITTER NAME EVENT BY".split(), ""], *rows])
 
 
 def run_figures(run: SiteRun) -> list[str]:
@@ -206,7 +207,8 @@ def _event_remark(line: Line) -> str:
     """Return the reason, the bytes and the epsilon of an event, as far as it has them."""
     sent = "" if line.nbytes is None else f"{size(line.nbytes)} in total"
     spent = "" if line.epsilon is None else f"epsilon {line.epsilon:.3g}"
-    return ", ".join(filter(None, [display_reason(line.reason), sent, spent]))
+    reason = display_reason(line.reason) or ("for the owner's decision" if line.event == "asked" else "")
+    return ", ".join(filter(None, [reason, sent, spent]))
 
 
 def _format_time(text: str, length: int = 16) -> str:

@@ -155,7 +155,7 @@ def test_a_site_that_joins_after_a_restart_of_the_hub_predicts_like_the_run(stud
     record, _ = study.join("late")
     place.check_in(place.north)
     study.shows(number, "the model wear is stored on 1 of 2 sites; 1 unable (needs RoleML 1.1.0 or later)")
-    assert "    the model wear is stored on 1 of 2" in "\n".join(run_table(place.alice.overview().runs))
+    assert "    the model 'wear' is stored on 1 of 2" in "\n".join(run_table(place.alice.overview().runs))
     assert events(record) == ["accepted", "delivered"]
     assert record.find("1").state == "delivered"
 
@@ -191,7 +191,7 @@ def test_the_approval_of_a_run_covers_its_model(study):
     study.submission = read_submission(write_run(study.trained, devices="west"))
     number = study.place.alice.submit(study.submission)
     wait_until(lambda: record.runs())
-    assert ("delivers", "the final model, which this site stores as wear") in record.find("1").use.lines()
+    assert ("delivers", "the final model, which this site stores as 'wear'") in record.find("1").use.lines()
     record.approve("1")
     wait_until(lambda: study.place.accept() or study.parts["west"].wanted)
     study.shows(study.finish(number), "stored on 1 of 1 site")
@@ -586,7 +586,7 @@ def test_the_hub_names_the_model_of_each_site_to_its_submitter_and_to_admins(stu
     assert models(place.bob) == {"east": [], "west": []}
     assert [user.overview().models_in_use for user in (place.alice, place.bob)] == [[2], []]
     lines = device_table(place.alice.overview().devices, details=True)
-    assert "    model        alice/wear from run 1; update to run 2: pending" in lines
+    assert "    model        'alice/wear' from run 1; update to run 2: pending" in lines
 
 
 def test_a_receipt_looks_at_no_other_site_and_stores_no_queue(study, place, monkeypatch):

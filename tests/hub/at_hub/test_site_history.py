@@ -117,7 +117,7 @@ def test_a_thousand_sites_with_problems_fit_on_a_screen():
     assert lines[0] == "900 of 1000 sites need attention"
     assert [line for line in lines if line[0].isdigit()][-4:] == [
         "295    other failures or refusals",
-        "600    is missing alice/wear from run 2: pending",
+        "600    is missing 'alice/wear' from run 2: pending",
         "513    offline for more than a day",
         "87     offline",
     ]

@@ -230,8 +230,8 @@ def test_each_site_that_cannot_take_part_is_counted_with_its_reason():
     view = run_view(fleet, ticket, 0.0)
     assert progress_cells(view)[2] == "2 of 9 sites available"
     assert explain_state(view) == [
-        "fleet: 2 of 9 sites available, 0 active; offline: 1; paused: 1; refused the run: 1; no approval "
-        "by the owner: 1; failed: 1; RoleML older than 1.1.0: 1; ended by the site's 'max_seconds': 1",
+        "2 of 9 sites available; 1 offline; 1 paused; 1 refused the run; 1 without the owner's approval; "
+        "1 failed; 1 with RoleML older than 1.1.0; 1 past the owner's time limit for a run ('max_seconds')",
         "pi3: it has no data named 'readings'",
         f"pi5: {TIME_IS_UP} after 1 day",
         "pi6: its process died",
@@ -240,7 +240,7 @@ def test_each_site_that_cannot_take_part_is_counted_with_its_reason():
     fleet.end(ticket, "finished", "", 0.0)
     ended = run_view(fleet, from_mapping(Ticket, asdict(ticket)), 0.0)
     assert (ended.fleet, ended.caveats, ended.warnings) == (view.fleet, [], [])
-    assert progress_cells(ended)[2] == "fleet of 9"
+    assert progress_cells(ended)[2] == "9 eligible sites"
 
 
 def test_a_run_pauses_while_too_few_are_online_and_ends_only_if_too_few_can_ever_take_part():
@@ -415,8 +415,8 @@ def test_status_and_page_stay_short_with_a_thousand_sites():
     fleet.want(ticket, "pi101", "pi102")
     overview = Overview("alice", [run_view(fleet, ticket, 0.0)], device_views(fleet, [1], 0.0))
     lines = status_lines(overview)
-    assert [line.split()[:2] for line in lines[1:4]] == [["2", "busy"], ["398", "free"], ["600", "offline"]]
-    assert "    fleet: 300 of 1000 sites available, 2 active; offline: 600; refused the run: 100" in lines
+    assert [line.split()[:2] for line in lines[1:4]] == [["2", "busy"], ["398", "idle"], ["600", "offline"]]
+    assert "    300 of 1000 sites available, 2 currently selected; 600 offline; 100 refused the run" in lines
     assert len(lines) < 20
     assert max(map(len, lines)) < 140
     page = overview_page(overview)
@@ -437,7 +437,7 @@ def test_watching_explains_a_pause_but_not_each_site_that_leaves(monkeypatch):
     said = []
     watch(Client(), 1, lambda *lines: said.append(lines[1]))
     assert said == [
-        "fleet: 5 of 6 sites available, 0 active; offline: 1",
+        "5 of 6 sites available; 1 offline",
         "running: paused because it needs 2 sites and has 1",
     ]
 

@@ -155,7 +155,7 @@ def test_a_folder_of_a_later_format_is_neither_used_nor_deleted(tmp_path):
 )
 def test_an_offer_with_an_unsafe_name_is_rejected(change):
     check_offer(offer_of(1))
-    with pytest.raises(ValueError, match=r"name|malformed|other files"):
+    with pytest.raises(ValueError, match=r"name|malformed|not part of a model"):
         check_offer(replace(offer_of(1), **change))
 
 

@@ -49,7 +49,7 @@ def order(site, *, rests):
 @pytest.mark.parametrize(
     ("updates", "rules", "smallest_sum"),
     [
-        ([], {}, "no secure aggregation, so the hub sees each of this site's updates"),
+        ([], {}, "not secure, so the hub sees each of this site's updates and scores"),
         ("secure-sum", {}, "each secure sum combines at least 2 sites"),
         ([{"secure-sum": {"threshold": 3}}], {}, "each secure sum combines at least 3 sites"),
         (
@@ -65,7 +65,7 @@ def test_the_owner_reads_that_a_run_is_open_and_its_smallest_sum(capsys, updates
     main(["runs", "north"])
     shown = re.sub(" +", " ", capsys.readouterr().out)
     assert "other sites the run is open to any invited site, even one that joins later" in shown
-    assert f"sums {smallest_sum}\n" in shown
+    assert f"aggregation {smallest_sum}\n" in shown
 
 
 @pytest.mark.parametrize("floors_of", [floors_for, floors_of_sums])

@@ -9,7 +9,17 @@ import pytest
 from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.views import device_views, run_view
-from roleml.hub.common.messages import HUB, Activity, CheckIn, DeviceView, FleetCounts, Overview, RunView
+from roleml.hub.common.messages import (
+    HUB,
+    Activity,
+    CheckIn,
+    DeviceView,
+    FleetCounts,
+    Overview,
+    RunView,
+    SiteDescription,
+)
+from roleml.hub.common.rule_text import describe_rule
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.status_text import (
     device_table,
@@ -37,11 +47,16 @@ def test_the_facts_of_a_run_prefer_its_accuracy() -> None:
 
 def test_the_table_of_runs_has_remarks_below_their_rows() -> None:
     assert run_table([RUN, QUEUED]) == [
-        "ID  WHO    NAME   STATE    PROGRESS   METRIC               SITES         TIME",
-        "7   alice  study  running  round 2/6  val_accuracy 0.9123  1 of 2 sites  1:05",
+        "ID  SUBMITTER  NAME   STATE    PROGRESS   METRIC               SITES         DURATION",
+        "7   alice      study  running  round 2/6  val_accuracy 0.9123  1 of 2 sites  1:05",
         "    waiting for south (offline)",
-        "12  bob    x      queued",
+        "12  bob        x      queued",
         "    queued: waiting for earlier runs",
+    ]
+    assert run_table([replace(QUEUED, name="x-schema", reason="")]) == [
+        "ID  SUBMITTER  NAME      STATE",
+        "12  bob        x-schema  queued",
+        "    collects the sites' columns, categories and scales before a training run",
     ]
     assert run_table([]) == ["no runs; 'roleml submit FILE' queues one"]
 
@@ -154,7 +169,11 @@ def test_the_table_of_sites_says_whose_consent_a_new_key_lacks() -> None:
         ("it needs 1,000 sites, and 10 can take part", "it needs 1,000 sites, but only 10 can take part"),
         (
             "it has not started within 60 s, since other runs come first",
-            "it did not start within 60 s while waiting for earlier runs",
+            "it did not start within 60 s (waiting for earlier runs)",
+        ),
+        (
+            "its owner has stopped the run: other runs come first, since waiting for you took too long",
+            "its owner stopped the run: other runs come first, since waiting for you took too long",
         ),
         ("a reason of a later release", "a reason of a later release"),
     ],
@@ -175,18 +194,77 @@ def test_an_ended_open_run_shows_no_outdated_or_misleading_counts() -> None:
     )
     assert explain_state(ended) == [
         "pi4 failed whenever it was selected: no column",
-        "the hub no longer offers this version of the model wear",
+        "the hub no longer distributes this run's version of the model 'wear'",
     ]
     assert explain_state(replace(ended, fleet=FleetCounts(3, absent={"offline": 1}), failures={}))[0] == (
-        "fleet at the end: 3 of 4 sites available; offline: 1"
+        "3 of 4 sites available at the end; 1 offline"
     )
 
 
 def test_an_owner_reads_the_stored_protections_in_the_terms_of_the_field() -> None:
     stored = ["noise that this device adds for each record (epsilon 2)", "min_count 5", "sandbox"]
-    assert dict(Use(protection=stored).lines())["protection"] == (
-        "record-level DP, with noise added by this site (epsilon 2); "
-        "at least 5 rows per class, category or batch (min_count)"
+    assert dict(Use(protection=stored, epsilon=2).lines())["protection"] == (
+        "record-level DP, with noise added by this site (epsilon 2); this site drops or hides classes and "
+        "categories with fewer than 5 rows, unless its DP noise is strong enough to protect them"
     )
     at_hub = Use(protection=["noise that the hub adds for the whole site"])
     assert dict(at_hub.lines())["protection"] == "client-level DP, with noise added by the hub"
+
+
+def test_the_rules_that_all_sites_share_are_listed_once() -> None:
+    sites = [
+        DeviceView(name, "free", site=SiteDescription(["*"], {"max_seconds": seconds, "approve": True}))
+        for name, seconds in (("north", 600), ("south", 9000))
+    ]
+    assert device_table(sites, details=True) == [
+        "SITE   STATE",
+        "north  idle",
+        "    max_seconds  a run may take up to 10.0 min",
+        "south  idle",
+        "    max_seconds  a run may take up to 2.5 h",
+        "at all 2 sites:",
+        "    data         one data set, used for every run",
+        "    approve      the owner must approve each run",
+    ]
+    with_stranger = device_table([*sites, DeviceView("west", "free")], details=True)
+    assert with_stranger[-3] == "at all 2 sites that show you their rules:"
+
+
+@pytest.mark.parametrize(
+    ("key", "rule", "shown"),
+    [
+        (
+            "requires",
+            [{"secure-sum": {"sites": 4, "threshold": 3}}, {"noise": {"at": "clients", "epsilon": 2}}],
+            "secure aggregation among at least 4 sites, with 3 or more in each sum; "
+            "DP noise added by the site itself, with epsilon up to 2 per run",
+        ),
+        (
+            "epsilon",
+            {"total": 8, "delta": 1e-5, "unit": "site"},
+            "a client-level DP budget of 8 for all runs together, with delta up to 1e-05",
+        ),
+        (
+            "columns",
+            {"visits": {"only": ["age", "bmi"], "group_only": ["patient"]}},
+            "in visits, runs may use only age, bmi; only for grouping rows: patient",
+        ),
+        ("max_seconds", "soon", "soon"),
+        ("requires", [{"later": 1}], "{later: 1}"),
+        ("of_a_later_release", [True], "[true]"),
+    ],
+)
+def test_a_rule_is_shown_in_words_unless_it_is_unknown(key: str, rule: object, shown: str) -> None:
+    assert describe_rule(key, rule) == shown
+
+
+def test_a_queued_open_run_does_not_count_sites_before_their_first_answer() -> None:
+    asking = replace(QUEUED, reason="the sites are being asked")
+    lines = [
+        explain_state(replace(asking, fleet=FleetCounts(available, absent={"no answer yet": 4 - available})))
+        for available in (0, 3)
+    ]
+    assert lines == [
+        ["queued: waiting for the sites to accept it"],
+        ["queued: waiting for the sites to accept it", "3 of 4 sites available; 1 yet to answer"],
+    ]

@@ -137,11 +137,11 @@ def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkey
 
     summary = " ".join(as_table(summary_lines(run)).split())
     assert "on the sites' test sets (last model)" in summary
-    assert "1,000 in the fleet; 4 trained, and 5 evaluated the model (sample_size 5)" in summary
+    assert "1,000 in the fleet; 4 trained, and 5 evaluated the model (a sample of up to 5;" in summary
     assert "sites that are often online have more influence" in summary
-    assert "offline: 990; RoleML older than 1.1.0: 2" in summary
-    assert "sites used 'patients'" in summary
-    assert "the rule 'min_count' of some sites" in summary
+    assert "990 offline; 2 with RoleML older than 1.1.0" in summary
+    assert "each site used 'patients'" in summary
+    assert "the privacy rule 'min_count' of some sites" in summary
     assert not {caveat.kind for caveat in run.caveats} & {
         CaveatKind.SITES_NOT_TESTED,
         CaveatKind.PARTIAL_SUMS_HIDDEN,

@@ -242,7 +242,7 @@ def test_scores_of_a_site_whose_data_have_changed_get_a_caveat(
     machine.run("hub")
     caveats = list(RunNotes.read(machine.results).caveats)
     assert caveats == ([Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS, sites=sites)] if sites else [])
-    assert all("the data of south have changed" in str(each) for each in caveats)
+    assert all("the data of south changed" in str(each) for each in caveats)
 
 
 def test_a_server_that_cannot_write_its_model_has_failed(

@@ -118,7 +118,7 @@ def test_signing_keys_bring_a_min_count_that_the_file_can_turn_off(rules: Any, l
 
 def test_a_device_with_a_budget_names_its_ledger_at_the_start() -> None:
     assert list(describe_rules(site(epsilon=8, columns=["age"]))) == [
-        "this site's rules: columns, epsilon",
+        "this site's rules: restricted columns (columns), a privacy budget (epsilon)",
         f"this site tracks its spent epsilon in {Path(LEDGER).absolute()}; never delete that file",
     ]
 

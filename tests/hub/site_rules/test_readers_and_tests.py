@@ -285,7 +285,7 @@ def test_the_advice_about_min_count_gives_the_weights_of_the_simulation(sites: S
     client = Mock(overview=lambda: Overview("alice", [], [DeviceView("north", "free", min_count=5)]))
     Preparation(draft_of(**options), ShownNotes(lambda *lines: said.extend(lines))).note_min_count(client)
     assert "'min_count' of north" in said[0]
-    assert "replaces a flag" in said[2]
+    assert "replaces a site's rare yes/no values" in said[2]
     assert "drop_last=True" in said[-1]
     with pytest.MonkeyPatch.context() as patch:
         patch.delenv("ROLEML_KEYS")

@@ -389,7 +389,7 @@ def test_a_role_without_the_rule_is_refused_at_once_and_again_in_its_process(sit
 def test_a_device_says_at_its_start_what_holds() -> None:
     assert "can read every value" in next(describe_rules(DeviceSettings(max_seconds=5)))
     assert list(describe_rules(DeviceSettings(environment={"ROLEML_KEYS": "keys"}, approve=True))) == [
-        "this site's rules: min_count 5, approve"
+        "this site's rules: a minimum group size of 5 rows (min_count), your approval of each run (approve)"
     ]
 
 

@@ -71,8 +71,8 @@ def test_the_rule_keeps_the_default_min_count_and_is_shown_with_its_limit(make_s
     assert settings.least_rows == 5
     views = [DeviceView(name, "free", site=describe_site(settings)) for name in NAMES]
     shown = dict(device_details(views[0]))
-    assert shown["requires"] == "[secure-sum] (protection that every run must use)"
-    assert shown["verify_keys"] == "false"
+    assert shown["requires"] == "secure aggregation"
+    assert shown["verify_keys"].startswith("false: the site trusts the hub")
     assert "\n".join(device_table(views, details=True)).count(LIMIT) == 1
     for fleet, count in ((views, 1), (views * 20, 1), ([DeviceView("north", "free")], 0)):
         assert overview_page(Overview("alice", devices=fleet)).count("Whoever controls the hub") == count

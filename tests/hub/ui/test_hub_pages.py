@@ -43,7 +43,7 @@ def test_each_model_name_has_its_history_with_the_scores_and_the_model_in_use() 
     assert rows[1] == ["10", "held", "back:", "it", "is", "&lt;worse&gt;", "1"]
     assert rows[-1] == ["2", "in", "use", "1", "0.2"]
     assert re.findall(r'href="runs/(\d+)/', folded) == ["3", "1"]
-    assert "<dt>model</dt><dd>alice/wear from run 2</dd>" in page
+    assert "<dt>model</dt><dd>&#x27;alice/wear&#x27; from run 2</dd>" in page
     assert "Needs attention" not in page
 
 
