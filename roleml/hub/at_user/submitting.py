@@ -143,7 +143,7 @@ class Preparation:
     def _start_from(self, name: str, model: DeliveredModel | None, folder: Path) -> None:
         """Replace `start_from: {delivered: NAME}` by a copy of that model in a folder, and check the run."""
         if model is not None:
-            self._say(f"the run starts from the model {name!r} of run {model.offer.number}")
+            self._say(f"the run starts from the model {name!r} from run {model.offer.number}")
         elif self._draft.options.get("test_only"):
             raise CommandError(
                 f"there is nothing to test, since no model named {name!r} is in use at these sites"
@@ -439,8 +439,8 @@ def _note_on_draws(draft: Draft) -> str:
     fleet = draft.fleet
     if fleet.draw_seed is not None:
         return (
-            "each round's sites are chosen at random; to repeat this run's choices, use the seed "
-            f"'draw_seed: {fleet.draw_seed}' in your 'fleet' settings"
+            "each round's sites are chosen at random; to repeat this run's choices, put "
+            f"'draw_seed: {fleet.draw_seed}' in the 'fleet' section of your configuration"
         )
     options = draft.options
     seed = options.get("seed", value_at(draft.config, "experiment", "seed"))

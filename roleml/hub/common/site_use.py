@@ -21,7 +21,7 @@ _PROTECTIONS = {
     r"noise that (.+) adds for each record": r"record-level DP, with noise added by \1",
     r"noise that (.+) adds for the whole site": r"client-level DP, with noise added by \1",
     r"this device": "this site",
-    r"min_count (\d+)": r"this site drops or hides classes and categories with fewer than \1 rows",
+    r"min_count (\d+)": r"this site drops classes and withholds category names that have fewer than \1 rows",
 }
 #: the meanings of the library's roles whose names say little
 _ROLES = {

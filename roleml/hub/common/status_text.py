@@ -181,7 +181,7 @@ def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> lis
     if shared:
         count = sum(each.site is not None for each in devices)
         which = "" if count == len(devices) else " that show you their rules"
-        lines += [f"at all {count:,} sites{which}:", *_indent_facts(shared)]
+        lines += [f"common to all {count:,} sites{which}:", *_indent_facts(shared)]
     return lines + (unverified_keys_lines(devices) if details else _consent_lines(devices))
 
 

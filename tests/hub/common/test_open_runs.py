@@ -180,7 +180,7 @@ def test_each_run_gets_its_own_draw_seed_and_nothing_else_changes(study):
         (
             {"deliver_as": "wear", "draw_seed": 7},
             {},
-            "to repeat this run's choices, use the seed 'draw_seed: 7' in your 'fleet' settings",
+            "to repeat this run's choices, put 'draw_seed: 7' in the 'fleet' section",
         ),
         ({"deliver_as": "wear", "open": False}, {"per_round": None}, None),
         ({"deliver_as": "wear"}, {"seed": -1}, None),

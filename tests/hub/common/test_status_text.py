@@ -204,8 +204,8 @@ def test_an_ended_open_run_shows_no_outdated_or_misleading_counts() -> None:
 def test_an_owner_reads_the_stored_protections_in_the_terms_of_the_field() -> None:
     stored = ["noise that this device adds for each record (epsilon 2)", "min_count 5", "sandbox"]
     assert dict(Use(protection=stored, epsilon=2).lines())["protection"] == (
-        "record-level DP, with noise added by this site (epsilon 2); this site drops or hides classes and "
-        "categories with fewer than 5 rows, unless its DP noise is strong enough to protect them"
+        "record-level DP, with noise added by this site (epsilon 2); this site drops classes and withholds "
+        "category names that have fewer than 5 rows, unless its DP noise is strong enough to protect them"
     )
     at_hub = Use(protection=["noise that the hub adds for the whole site"])
     assert dict(at_hub.lines())["protection"] == "client-level DP, with noise added by the hub"
@@ -222,12 +222,12 @@ def test_the_rules_that_all_sites_share_are_listed_once() -> None:
         "    max_seconds  a run may take up to 10.0 min",
         "south  idle",
         "    max_seconds  a run may take up to 2.5 h",
-        "at all 2 sites:",
+        "common to all 2 sites:",
         "    data         one data set, used for every run",
         "    approve      the owner must approve each run",
     ]
     with_stranger = device_table([*sites, DeviceView("west", "free")], details=True)
-    assert with_stranger[-3] == "at all 2 sites that show you their rules:"
+    assert with_stranger[-3] == "common to all 2 sites that show you their rules:"
 
 
 @pytest.mark.parametrize(
