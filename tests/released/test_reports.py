@@ -43,11 +43,12 @@ KNOWN_SCORES = {
     "bb80bcb1": ("bb80bcb/runs/lasso-complete", "0.9567"),
     "5bfe1437": ("5bfe143/runs/empty-complete", "0.5173"),
 }
-#: styles, scripts, a line that 8cd27e4 does not have, the version in the caveat on FedBN's two rounds, and
-#: the default limit of an open run's final test, which is now only shown for a larger fleet
+#: styles, scripts, a line that 8cd27e4 does not have, the version in the caveat on FedBN's two rounds, the
+#: default limit of an open run's final test (only shown for a larger fleet), and the names of further slow
+#: clients, which no release lists
 NOT_COMPARED = re.compile(
     r"<(style|script)\b.*?</\1>|took part</dt><dd>.*?</dd>|repeat the run with RoleML 1\.1\.0"
-    r"|\(sample_size 100\)",
+    r"|\(sample_size 100\)|; similarly slow: [^<]*",
     re.DOTALL,
 )
 #: the counts of secure sums that the reports of releases showed as scores
