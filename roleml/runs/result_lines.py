@@ -95,11 +95,11 @@ def cost_lines(cost: Cost | None) -> Iterator[Line]:
     elif rounds_s is not None and cost.real_seconds is not None and rounds_s < _USUAL_SHARE * cost.seconds:
         took += f"; the rounds took {duration(rounds_s)}"
     if cost.learning_bytes is None:
-        yield "cost", f"{size(cost.broker_bytes)} through the broker, {took}"
+        yield "cost", f"{size(cost.broker_bytes)} of messages sent, {took}"
     else:
         yield "cost", f"{size(cost.learning_bytes)} sent, {took}"
     if cost.slowest:
-        yield "slowest", cost.slowest
+        yield "straggler", cost.slowest
     if cost.advice:
         yield "faster", cost.advice
 
@@ -192,11 +192,12 @@ def _own_model_lines(scores: Scores) -> Iterator[Line]:
     if DISTANCE not in scores.numbers:
         return
     tested = scores.on(Basis("test", "server"))
-    text = f"distance from their mean weights: {format_number(scores.numbers[DISTANCE].value)}"
+    distance = format_number(scores.numbers[DISTANCE].value)
+    text = f"their weights differ from the mean model's by {distance} (root mean square)"
     names = [name for name, score in tested.numbers.items() if score.best is not None]
     if names:
         metric = min(names, key=lambda name: not name.endswith("accuracy"))
-        text = f"{metric.removeprefix(OWN)}: {_format_spread(tested.numbers[metric])}; {text}"
+        text = f"{metric.removeprefix(OWN)} on the test set: {_format_spread(tested.numbers[metric])}; {text}"
     yield "local models", text
     mean = format_scores(tested.under(MEAN_MODEL))
     if mean:
@@ -219,6 +220,9 @@ def _spread_lines(result: RunResult, has_held_out_clients: bool) -> Iterator[Lin
         where = "as last reported"
     else:
         where = "on their local data"
+    has_own_models = any(plain_name(name).startswith(OWN) for name in result.scores.numbers)
+    if has_own_models and not plain_name(metric).startswith(OWN):
+        where = f"of the mean model {where}"
     yield "clients", f"{plain_name(metric)} {where}: {_format_spread(scores[metric])}"
 
 
