@@ -54,7 +54,7 @@ def test_a_secure_study_with_noise_shows_no_client_and_says_what_is_lost() -> No
     study = federated.statistics(patients(90), clients=2, columns=["age", "ward"], quiet=True, **options)
     assert [row["client"] for row in study.rows()] == [None, None]
     assert "epsilon 0.001" in str(study)
-    assert "secure sums" in study.page.read_text(encoding="utf-8")
+    assert "computed with secure aggregation" in study.page.read_text(encoding="utf-8")
 
 
 def test_a_resumed_training_has_the_trees_of_an_uninterrupted_one() -> None:
