@@ -229,6 +229,50 @@ def keys_of(entry: Any) -> dict[str, Any]:
     return properties
 
 
+#: each key of a device in words, with a place for its value
+_KEY_WORDS = {
+    "profile": "the '{}' preset",
+    "seconds_per_sample": "{} s of training per sample",
+    "speed": "{} times the normal speed",
+    "up_mbps": "{} Mbit/s upload",
+    "down_mbps": "{} Mbit/s download",
+    "latency_ms": "{} ms latency",
+    "jitter_ms": "{} ms jitter",
+    "mean_on_s": "online for {} s on average",
+    "mean_off_s": "offline for {} s on average",
+    "mean_running_s": "a crash after {} s on average",
+    "mean_crashed_s": "a restart after {} s on average",
+    "trace": "online as listed in {}",
+    "trace_period_s": "the trace repeats every {} s",
+}
+
+
+def describe_device(entry: Any) -> str:
+    """Return a valid entry of `devices` in words, such as "the 'phone' preset, 1 to 10 Mbit/s upload"."""
+    keys = {"profile": entry} if isinstance(entry, str) else entry or {}
+    phrases = [_describe_key(key, value) for key, value in keys.items() if value not in (None, {})]
+    return ", ".join(phrases) or "no delays"
+
+
+def _describe_key(key: str, value: Any) -> str:
+    if key in ("online", "running"):
+        spans = [f"from {begin} s" + ("" if end is None else f" to {end} s") for begin, end in value]
+        if len(spans) > 2:
+            return f"{key} in {len(spans):,} intervals"
+        return f"{key} {' and '.join(spans)}" if spans else f"never {key}"
+    if key == "seconds":
+        return ", ".join(f"{_describe_range(each)} s per {name!r} call" for name, each in value.items())
+    if key == "outages":
+        return "other actors notice its outages" if value == "visible" else "outages only delay messages"
+    if key == "random_start":
+        return "possibly offline at the start" if value else "online at the start"
+    return _KEY_WORDS[key].format(_describe_range(value))
+
+
+def _describe_range(value: Any) -> str:
+    return " to ".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
+
+
 def has_visible_outages(devices: Mapping[str, Any]) -> bool:
     """Return True if a device of the section `devices` goes offline, and other actors see that."""
     return any(

@@ -573,7 +573,8 @@ class Experiment:
                 config = {**self.short, name: {**self.short[name], **options}, "experiment": section}
                 result = replace(self, config=config)._with(_decisions=self._decisions)
         if remaining:
-            result = replace(result, config=with_settings(result, remaining), short=None)
+            option_names = form_of(self.short).fields if self.short else ()
+            result = replace(result, config=with_settings(result, remaining, option_names), short=None)
         return result
 
     def reseeded(self, number: int) -> Experiment:

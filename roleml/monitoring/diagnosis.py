@@ -227,6 +227,10 @@ def _versions(api: ManagementAPI, vhost: str, survey: Survey) -> Iterator[Findin
         reporting = {(report["host"], report["pid"]) for report in own}
         number = len(reporting or processes)
         text = f"{number} processes are connected, all running RoleML {version_of()}"
+        if number == 1:
+            text = f"1 process is connected, running RoleML {version_of()}"
+        elif not number:
+            text = "no RoleML process is connected"
         if others := len(survey.reports) - len(own):
             text += f", besides {others} of other implementations"
         yield Finding("ok", "versions", text)

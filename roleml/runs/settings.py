@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import itertools
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from roleml.shared.errors import RoleMLError
@@ -105,8 +105,12 @@ class _Configured(Protocol):
         """The folders from which the user's classes are imported."""
 
 
-def with_settings(experiment: _Configured, values: Mapping[str, Any]) -> dict[str, Any]:
+def with_settings(
+    experiment: _Configured, values: Mapping[str, Any], option_names: Collection[str] = ()
+) -> dict[str, Any]:
     """Return an experiment's configuration with overrides such as `{"trainer.lr": 0.1}`, as for `--set`.
+
+    `option_names` are the options of its shorthand configuration, which an error may suggest.
 
     Raises:
         SettingError: a name fits no setting, or several.
@@ -114,12 +118,14 @@ def with_settings(experiment: _Configured, values: Mapping[str, Any]) -> dict[st
     config = dict(experiment.config)
     with importing_from(experiment.sources):
         for name, value in values.items():
-            for setting in _resolve_name(name, config, experiment.marks):
+            for setting in _resolve_name(name, config, experiment.marks, option_names):
                 config = replaced(config, setting.path, value)
     return config
 
 
-def _resolve_name(name: str, config: Mapping[str, Any], marks: Marks | None) -> Sequence[Setting]:
+def _resolve_name(
+    name: str, config: Mapping[str, Any], marks: Marks | None, option_names: Collection[str]
+) -> Sequence[Setting]:
     """Return the configuration values that an abbreviated name such as `trainer.lr` refers to.
 
     There are several if the YAML file has the value once for several roles, which the file positions in
@@ -130,9 +136,9 @@ def _resolve_name(name: str, config: Mapping[str, Any], marks: Marks | None) -> 
     if len(places) == 1:
         return places[0]
     if not places:
-        raise SettingError(
-            f"the configuration has no {name!r}{_unknown_name_hint(name, all_settings, marks)}"
-        )
+        option = None if "." in name else nearest(name, option_names, likeness=0.75)
+        hint = f"; did you mean {option!r}?" if option else _unknown_name_hint(name, all_settings, marks)
+        raise SettingError(f"the configuration has no {name!r}{hint}")
     alternatives = [repr(_shortest_name(place, all_settings, marks)) for place in places[:_MOST_SHOWN]]
     if len(places) > _MOST_SHOWN:
         alternatives.append(f"one of {len(places) - _MOST_SHOWN} others")

@@ -38,10 +38,14 @@ class Group:
 
     @property
     def label(self) -> str:
-        """The caption of this group of actors in a diagram, such as "client1 ... client9 (9)"."""
+        """The caption of this group of actors in a diagram, such as "client1 ... client9 (9 actors)"."""
         if len(self.names) < 3:
             return ", ".join(self.names)
-        return f"{self.names[0]} ... {self.names[-1]} ({len(self.names)})"
+        return f"{self.names[0]} ... {self.names[-1]} ({len(self.names)} actors)"
+
+    def describe_role(self, role: str) -> str:
+        """Return "server/coordinator" for one actor, or "trainer at client1, client2" for several."""
+        return f"{role} at {self.label}" if self.names[1:] else f"{self.label}/{role}"
 
 
 @dataclass
@@ -120,9 +124,9 @@ class Drawing:
 
 
 def _label_with_count(label: str, number: int) -> str:
-    """Return an edge label such as "train x5", or only the label if the number is 0."""
+    """Return an edge label such as "train (5 times)", or only the label if the number is 0."""
     if number:
-        return f"{label} x{number}"
+        return f"{label} (once)" if number == 1 else f"{label} ({number:,} times)"
     return label
 
 

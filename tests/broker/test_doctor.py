@@ -72,8 +72,7 @@ def test_a_healthy_broker_has_no_faults(
     managed_actors.start("alice", {"probe": Probe()})
     wait_until(
         lambda: (
-            f"processes are connected, all running RoleML {roleml.__version__}"
-            in text_of(doctor(), "versions")
+            f"1 process is connected, running RoleML {roleml.__version__}" in text_of(doctor(), "versions")
         )
     )
     found = doctor("--actor", "bob")

@@ -308,6 +308,7 @@ def test_the_last_failure_is_shown(
     assert re.search(failure, text)
     rows = {line.split()[0]: line.split() for line in text.splitlines() if line[:1].isalpha()}
     assert rows["ROLE"] == ["ROLE", "STATUS", "UP", "WAITING", "RUNNING", "HANDLED", "FAILED", "SENT"]
+    assert "WAITING is the backlog" in text
     row = rows["client1/trainer"]
     assert (row[1], row[5:8]) == ("READY", ["0", "0", "1"])
     assert row[4] in ("0", "?")  # the broker counts the messages of new queues late
@@ -405,7 +406,7 @@ def test_the_graph_of_running_actors_is_drawn(
         "  trainer  (Trainer)",
         "server",
         "  probe  (Probe)",
-        "    calls evaluate x2 of client1/trainer",
+        "    calls evaluate (2 times) on client1/trainer",
     ]
     client.kill()
     assert main(["graph", "--live", "--broker", url, *management]) == 0

@@ -58,7 +58,7 @@ def test_equal_actors_are_drawn_as_one(config: Path) -> None:
     groups = {group.label: group.roles for group in topology(config).groups}
     assert groups == {
         "boss": {"asks": "Asks", "listens": "Listens"},
-        "w1 ... w3 (3)": {"worker": "Silent"},
+        "w1 ... w3 (3 actors)": {"worker": "Silent"},
         "other": {"helper": "Silent"},
         "conductor": {"conductor": ""},
     }
@@ -79,12 +79,12 @@ def test_the_graph_as_text(config: Path, capsys: pytest.CaptureFixture[str]) -> 
     assert capsys.readouterr().out.splitlines() == [
         "boss",
         "  asks  (Asks)",
-        "    calls told of listens",
-        "    calls do-it, status of w1 ... w3 (3)/worker",
+        "    calls told on listens",
+        "    calls do-it, status on worker at w1 ... w3 (3 actors)",
         "  listens  (Listens)",
-        "    receives done from w1 ... w3 (3)/worker",
-        "  unknown -> other/helper",
-        "w1 ... w3 (3)",
+        "    receives done from worker at w1 ... w3 (3 actors)",
+        "  relationship 'unknown' refers to other/helper",
+        "w1 ... w3 (3 actors)",
         "  worker  (Silent)",
         "other",
         "  helper  (Silent)",
@@ -96,7 +96,7 @@ def test_the_graph_as_text(config: Path, capsys: pytest.CaptureFixture[str]) -> 
 def test_the_graph_as_mermaid(config: Path) -> None:
     lines = draw.mermaid(topology(config)).splitlines()
     assert lines[0] == "flowchart LR"
-    assert '  subgraph w1_["w1 ... w3 (3)"]' in lines
+    assert '  subgraph w1_["w1 ... w3 (3 actors)"]' in lines
     assert '  boss__asks -- "do-it, status" --> w1__worker' in lines
     assert '  w1__worker -. "done" .-> boss__listens' in lines
     assert '  boss_ == "unknown" ==> other__helper' in lines
@@ -140,7 +140,7 @@ def test_mistakes_are_reported_and_the_rest_is_drawn(
     config.write_text(CONFIG + "deployment_ordr: []\n")
     assert main(["graph", str(config)]) == 1
     out, err = capsys.readouterr()
-    assert "calls told of listens" in out
+    assert "calls told on listens" in out
     assert f"the configuration has 1 error; list them with: roleml check {config}" in err
     assert main(["graph", "nowhere.yaml"]) == 2
 
@@ -195,7 +195,7 @@ def test_running_actors_are_drawn_with_the_calls_that_they_have_made() -> None:
         "w1, w2": {"worker": "Worker"},
     }
     assert set(drawn.edges) == {
-        Edge(("boss", "worker"), ("w1", "worker"), ("train x7",), "call"),
+        Edge(("boss", "worker"), ("w1", "worker"), ("train (7 times)",), "call"),
         Edge(("boss", "worker"), ("w1", "worker"), ("done",), "event"),
         Edge(("w1", ""), ("boss", "worker"), ("unused",), "relationship"),
     }

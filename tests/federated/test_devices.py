@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
@@ -12,10 +13,12 @@ import yaml
 from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
+from roleml.experiments.device_profiles import DeviceOptions, describe_device
 from roleml.federated.training import experiment_of
 from roleml.runs.compare.differences import differences, relevant_settings
 from roleml.runs.options import compared_options
 from roleml.runs.run import Run
+from roleml.runs.settings import SettingError
 from roleml.shared.usage import CommandError
 from roleml.simulation.simulated_devices.timeline import Timeline
 from roleml.simulation.sweep.plan import PlannedRun, planned
@@ -94,10 +97,36 @@ def test_the_command_shows_the_devices_and_records_their_trace(capsys: pytest.Ca
     words = "train t.csv --model mlp --target label --clients 2 --rounds 1 --clock real -o run"
     assert main([*words.split(), "--devices", "{profile: phone, trace: week.csv}"]) == 0
     shown = " ".join("".join(capsys.readouterr()).split())
-    assert "devices clients: {profile: phone, trace: " in shown
+    assert "devices clients: the 'phone' preset, online as listed in " in shown
     assert "on the real clock" in shown
     recorded = yaml.safe_load(Path("run/config.yaml").read_text())["experiment"]["devices"]
     assert recorded["client.*"]["trace"] == str(Path("week.csv").absolute())
+
+
+@pytest.mark.parametrize(
+    ("entry", "text"),
+    [
+        ("phone", "the 'phone' preset"),
+        (None, "no delays"),
+        ({"up_mbps": [1, 10], "latency_ms": 20}, "1 to 10 Mbit/s upload, 20 ms latency"),
+        ({"online": [[0, 30], [45, None]]}, "online from 0 s to 30 s and from 45 s"),
+        ({"running": [[0, 1], [2, 3], [4, 5]]}, "running in 3 intervals"),
+        ({"seconds": {"fit": 2}}, "2 s per 'fit' call"),
+    ],
+)
+def test_a_device_is_described_in_words(entry: Any, text: str) -> None:
+    assert describe_device(entry) == text
+
+
+def test_every_key_of_a_device_has_words() -> None:
+    special = {"online": [], "running": [], "seconds": {"fit": 1}}
+    for key in (each.name for each in fields(DeviceOptions)):
+        assert "_" not in describe_device({key: special.get(key, 1)})
+
+
+def test_a_misspelt_option_among_the_settings_gets_a_suggestion() -> None:
+    with pytest.raises(SettingError, match=r"has no 'lrr'; did you mean 'lr'\?"):
+        experiment_of(model="mlp", **SMALL).changed(settings={"lrr": 0.1})
 
 
 def without_new_keys(value: Any) -> Any:

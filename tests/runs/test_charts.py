@@ -244,4 +244,7 @@ def test_callers_come_first_and_each_role_lists_what_it_calls_and_hears() -> Non
     actors["c"] |= {"relationships": {"idle": ["a1/r", "a2/r", "c/r", "x/r"]}}
     cards = [words(card) for card in section(replace(EMPTY, actors=actors), "roles").split("<h3>")[1:]]
     group = cards[2].removesuffix(" r B")
-    assert cards[:2] == [f"c → idle of {group}/r r B ← e of b/r → s x2 of b/r", f"b r B → s x4 of {group}/r"]
+    assert cards[:2] == [
+        f"c relationship idle refers to r at {group} r B receives e from b/r calls s (2 times) on b/r",
+        f"b r B calls s (4 times) on r at {group}",
+    ]

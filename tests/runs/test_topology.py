@@ -35,7 +35,7 @@ def test_observers_and_native_roles_are_not_drawn() -> None:
 
 def test_calls_to_a_group_add_up_and_explain_its_relationship() -> None:
     found = live(calls=[call("c1/hand", 2), call("c2/hand", 3)], relationships={"r": ["c1/hand", "c2/hand"]})
-    assert found.edges == [Edge(("s", "boss"), ("c1", "hand"), ("work x5",), "call")]
+    assert found.edges == [Edge(("s", "boss"), ("c1", "hand"), ("work (5 times)",), "call")]
 
 
 def test_an_event_points_at_its_listener_and_explains_its_relationship() -> None:
@@ -55,7 +55,7 @@ def test_an_unused_relationship_is_drawn_to_other_actors_unless_it_is_the_manage
     ("parties", "groups"),
     [
         ([Party(name, {}, {"own": [(name, "x")]}) for name in ("c1", "c2")], ["c1, c2"]),
-        ([Party("c1"), Party("c2"), Party("c10")], ["c1 ... c10 (3)"]),
+        ([Party("c1"), Party("c2"), Party("c10")], ["c1 ... c10 (3 actors)"]),
         ([Party("c1"), Party("d1")], ["c1", "d1"]),
         ([Party("c1", {"x": "A"}), Party("c2", {"x": "B"})], ["c1", "c2"]),
         ([Party("c1", {}, {"r": [("s", "x")]}), Party("c2", {}, {"r": [("t", "x")]})], ["c1", "c2"]),

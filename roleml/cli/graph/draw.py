@@ -15,12 +15,12 @@ DOT_TIMEOUT_S = 60.0
 
 def text(topology: Topology) -> str:
     """Draw for terminals: each actor with its roles, and for each role its calls and events."""
-    labels = {group.key: group.label for group in topology.groups}
+    groups = {group.key: group for group in topology.groups}
     lines: list[str] = []
 
     def place(end: tuple[str, str], here: str) -> str:
         key, role = end
-        return role if key == here else f"{labels[key]}/{role}"
+        return role if key == here else groups[key].describe_role(role)
 
     for group in topology.groups:
         lines.append(group.label)
@@ -35,9 +35,9 @@ def text(topology: Topology) -> str:
                 if edge.kind == "event":
                     lines.append(f"    receives {names} from {place(edge.source, group.key)}")
                 else:
-                    lines.append(f"    calls {names} of {place(edge.target, group.key)}")
+                    lines.append(f"    calls {names} on {place(edge.target, group.key)}")
         lines += [
-            f"  {', '.join(edge.labels)} -> {place(edge.target, group.key)}"
+            f"  relationship {', '.join(map(repr, edge.labels))} refers to {place(edge.target, group.key)}"
             for edge in topology.edges
             if edge.source == (group.key, "")
         ]

@@ -77,7 +77,7 @@ def register(commands: Any) -> None:
 @telling("roleml status")
 def run_status(arguments: argparse.Namespace) -> int:
     """Survey the actors once, print the result, and return the exit code."""
-    from roleml.cli.status.table import lines
+    from roleml.cli.status.table import LEGEND, lines
     from roleml.hub.common.messages import HUB
     from roleml.hub.common.status_text import status_lines
     from roleml.messaging.exceptions import MsgConnectionError
@@ -105,6 +105,8 @@ def run_status(arguments: argparse.Namespace) -> int:
     else:
         # the width is 0 without a terminal, which means no limit
         print("\n".join(lines(survey, width=shutil.get_terminal_size((0, 0)).columns)))
+        if survey.reports:
+            print(LEGEND)
         if overview is not None:
             print("", *status_lines(overview), sep="\n")
     if not arguments.strict:

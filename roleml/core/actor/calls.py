@@ -244,8 +244,8 @@ class Calls:
         )
         raise at_caller(  # a handler that calls such a target must not blame its own caller
             CallerError(
-                f"actor {self._ctx.profile.name} has no relationship with members, and no role, "
-                f"named {target!r}{hint}"
+                f"actor {self._ctx.profile.name} has no role {target!r}, and no relationship of that name "
+                f"that lists any roles{hint}"
             )
         )
 

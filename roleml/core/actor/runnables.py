@@ -68,7 +68,7 @@ class Runnables:
                 else:
                     who = f"{self._ctx.profile.name}/{name}"
                     self._stats.failed(name, f"{who}.run()", error)
-                    logger.exception("run() of %s failed; the role stays in service", who)
+                    logger.exception("run() of %s failed; the role still answers calls", who)
             except SystemExit as error:  # ends only this thread, as in any other thread
                 failure = error if error.code else None
         self._ended[name] = (

@@ -230,7 +230,7 @@ class Starting:
         if missing := self.missing():
             with self._ctx.activate():
                 logger.info(
-                    "%s waits up to %g s for %s", me, self.timeout_s or 0, some_of(missing, MOST_NAMES)
+                    "%s will wait up to %g s for %s", me, self.timeout_s or 0, some_of(missing, MOST_NAMES)
                 )
         self._ask([actor for actor in list(self._missing) if actor != me])
 
@@ -323,7 +323,7 @@ class Starting:
             return False
         left_s = FIRST_TASK_S - deadline.waited_s
         who = RoleInstanceID(self._ctx.profile.name, name)
-        logger.info("%s waits up to %.0f s for %s, which has not started yet", who, left_s, member)
+        logger.info("%s will wait up to %.0f s for %s, which has not started yet", who, left_s, member)
 
         def is_announced() -> bool:
             return self._announcements[member.actor_name] != before

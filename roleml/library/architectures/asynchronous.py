@@ -108,12 +108,12 @@ class Async(Architecture):
 
     def describe(self, setup: Setup) -> str:
         if setup.clients.names is None:
-            return "the server steps whenever its buffer is full"
+            return "the server updates the model whenever its buffer of client updates is full"
         least = least_models(setup.options.get("merger"))
         each, concurrency, buffer = self.sizes(len(setup.clients.names), setup.per_round, least)
         return (
-            f"{counted(concurrency, 'client')} training at a time, a server step every "
-            f"{counted(buffer, 'update')}, {counted(each, 'update')} per round"
+            f"{counted(concurrency, 'client')} training at a time; the server updates the model after "
+            f"every {counted(buffer, 'client update')}, and a round is {counted(each, 'client update')}"
         )
 
 

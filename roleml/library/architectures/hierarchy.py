@@ -247,7 +247,8 @@ class Hierarchy(Architecture):
             levels += (
                 ", each lowest-level one with its own cohort" if counts[1:] else ", each with its own cohort"
             )
-        return f"{levels}; the server merges " + ("in each round" if every == 1 else f"every {every} rounds")
+        interval = "every round" if every == 1 else f"every {every} rounds"
+        return f"{levels}; the server merges the aggregators' models {interval}"
 
     def _downloads_per_level(self, downloads: Sequence[Any] | None) -> list[Sequence[Any] | None]:
         """Return the aggregators' option `downloads`. With one step, they only pass their caller's model on.

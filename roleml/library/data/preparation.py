@@ -135,7 +135,8 @@ class Preparation:
         source = open_source(samples, options, loads_as_released=True)  # in this process, and to the end
         if source.noun == "rows" and not self.schema.inputs:
             raise ValueError(
-                f"the model was not trained on a table; pass samples of the shape {self._shape_text}"
+                f"the model was not trained on a table; pass samples of the shape {self._shape_text}, "
+                "for example in a .npy file"
             )
         if source.noun != "rows" and self.schema.inputs and self.schema.shape:
             raise ValueError(f"the model was trained on a table; pass rows with {self._columns_text}")

@@ -33,12 +33,12 @@ def can_be_absent(participation: Participation, devices: Mapping[str, Any]) -> b
 
 
 def describe_quorum(participation: Participation, shape: str) -> str:
-    """Return a text such as "at_least 50% of the cohort", or "" for a `RoundShape` without a quorum."""
+    """Return a text such as "at least 50% of the cohort", or "" for a `RoundShape` without a quorum."""
     if shape not in _COUNTED:
         return ""
     text = f"{_thresholds(participation, shape)} of {_COUNTED[shape]}"
     if participation.at_least is None:
-        return f"{text} (the default)"
+        return f"{text} (the default of 'at_least')"
     return text
 
 
@@ -64,9 +64,9 @@ def quorum_warnings(runs: Sequence[RecordedRun]) -> Iterator[str]:
 
 
 def _thresholds(participation: Participation, shape: str) -> str:
-    """Return `enough`, if it is set, and the `at_least` in force, as in "enough 8, at_least 50%"."""
-    values = {"enough": participation.enough, "at_least": at_least_in_force(participation, shape)}
-    return ", ".join(
+    """Return `enough`, if it is set, and the `at_least` in force, as in "the first 8, but at least 50%"."""
+    values = {"the first": participation.enough, "at least": at_least_in_force(participation, shape)}
+    return ", but ".join(
         f"{name} {100 * value:g}%" if isinstance(value, float) else f"{name} {value}"
         for name, value in values.items()
         if value is not None

@@ -220,40 +220,43 @@ def _participation_html(run: Run) -> str:
             missing,
         ]
         rows.append(row)
-    times = f"mean {mean_unit.symbol},longest {mean_unit.symbol},total {total_unit.symbol}"
-    heads = f"role,times,{times},of the run,asked,missing".split(",")
+    times = f"mean ({mean_unit.symbol}),longest ({mean_unit.symbol}),total ({total_unit.symbol})"
+    heads = f"role,work items,{times},share of run time,rounds selected,rounds missed".split(",")
     clock = ""
     if run.is_virtual:
         clock = " Times are simulated."
     note = (
         '<p class="faint">The slowest roles come first. Times are as logged by the roles. '
         "They exclude transfers, and include late or cancelled work. "
-        "Asked: number of rounds in which the "
-        f"role was selected. Missing: number of these in which it logged nothing.{clock}</p>"
+        f"A round counts as missed if the role was selected, but logged no work.{clock}</p>"
     )
     if not rows:
         return ""
     return table(heads, rows) + note
 
 
+#: the words before and after the labels of each kind of edge
+_EDGE_WORDS = {
+    "call": ("calls", "on"),
+    "event": ("receives", "from"),
+    "relationship": ("relationship", "refers to"),
+}
+
+
 def _roles_html(run: Run) -> str:
     """Render a card for each group of similar actors, with the calls and subscriptions of its roles."""
     topology = Topology.live({name: run.actors[name] for name in in_order(run.actors)})
-    labels = {group.key: Group(list(map(run.notes.name_of, group.names))).label for group in topology.groups}
+    named = {group.key: Group(list(map(run.notes.name_of, group.names))) for group in topology.groups}
 
     def line(edge: Edge, group_key: str) -> str:
         """Render a call or a subscription as a list item on the card of the actor group `group_key`."""
-        if edge.kind == "event":
-            arrow = "←"
-            (key, role) = edge.source
-        else:
-            arrow = "→"
-            (key, role) = edge.target
+        key, role = edge.source if edge.kind == "event" else edge.target
+        before, after = _EDGE_WORDS[edge.kind]
         if key == group_key:
             place = role
         else:
-            place = f"{labels[key]}/{role}"
-        return f"<li>{arrow} <b>{escape(', '.join(edge.labels))}</b> of {escape(place)}</li>"
+            place = named[key].describe_role(role)
+        return f"<li>{before} <b>{escape(', '.join(edge.labels))}</b> {after} {escape(place)}</li>"
 
     cards = []
     for group in _callers_first(topology):
@@ -264,7 +267,7 @@ def _roles_html(run: Run) -> str:
             if role:
                 head = f"<li><b>{escape(role)}</b> {escape(cls)}</li>"
             lists.append(f"<ul>{head}{''.join(line(edge, group.key) for edge in edges)}</ul>")
-        cards.append(f"<div><h3>{text(labels[group.key])}</h3>{''.join(lists)}</div>")
+        cards.append(f"<div><h3>{text(named[group.key].label)}</h3>{''.join(lists)}</div>")
     if not cards:
         return ""
     return f'<div class="roles">{"".join(cards)}</div>'
@@ -341,8 +344,8 @@ def _actors_html(run: Run) -> str:
                 text(last[:200]),
             ]
         )
-    up = "up (simulated)" if run.is_virtual else "up"
-    heads = f"actor,roles,host and process,{up},through the broker,failures,last failure".split(",")
+    up = "uptime (simulated)" if run.is_virtual else "uptime"
+    heads = f"actor,roles,host and process id,{up},sent to the broker,failures,last failure".split(",")
     note = ""
     if len(run.actors) > MOST_ACTORS:
         shown = f"{MOST_ACTORS} of {len(run.actors)} actors"

@@ -137,7 +137,7 @@ def _distribution_html(run: Run) -> str:
     deciles = statistics.quantiles(seconds, n=10, method="inclusive")
     return (
         f'<div class="distribution c0">{histogram(bars)}<div class="seconds">{ticks}</div></div>'
-        f'<p class="faint">{len(seconds):,} actors by their own time for one call of each channel. '
+        f'<p class="faint">{len(seconds):,} actors by their own time for one call of each handler. '
         "The median is "
         f"{precise_duration(deciles[4])}, and 90% need at most {precise_duration(deciles[8])}.</p>"
     )
@@ -163,10 +163,10 @@ def _callees_html(run: Run) -> str:
             rows.append([label, calls, *durations, precise_duration(own.longest_s)])
             if decided:
                 rows[-1].append("" if index else str(decided.get(actor, 0)))
-    heads = ["actor and channel", "calls", *phases, "longest call"]
+    heads = ["actor and handler", "calls", *phases, "longest call"]
     if decided:
-        heads.append("slowest in rounds")
-    remark = "Mean times of the answered calls, without measurements. An actor's calls can overlap."
+        heads.append("rounds as the slowest")
+    remark = "Mean times of the answered calls, excluding evaluation. An actor's calls can overlap."
     if QUEUED in phases:
         remark += " A call is queued while other calls use the CPUs."
     return f'{table(heads, rows)}<p class="faint">{remark}</p>'

@@ -140,4 +140,6 @@ def _describe_absent_actors(hosts: Hosts | None) -> Iterator[str]:
             if getattr(each, times).next_online(time.monotonic()) == math.inf
         ]
         if gone:
-            yield f"{some_of(gone)} {'stay' if gone[1:] else 'stays'} {state} for ever"
+            them = "them" if gone[1:] else "it"
+            remedy = f"to continue without {them}, give the call a timeout, or the rounds a 'deadline_s'"
+            yield f"{some_of(gone)} {'stay' if gone[1:] else 'stays'} {state} for ever; {remedy}"

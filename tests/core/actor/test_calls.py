@@ -187,7 +187,7 @@ def test_a_string_with_a_slash_is_not_a_role_instance(probe: Probe) -> None:
 
 def test_an_unknown_target_is_a_caller_error(probe: Probe) -> None:
     for call in (probe.call, probe.call_task):
-        with pytest.raises(CallerError, match=r"no role, named 'shoop'; did you mean 'shop'"):
+        with pytest.raises(CallerError, match=r"no role 'shoop', .*; did you mean 'shop'"):
             call("shoop", "echo")
 
 

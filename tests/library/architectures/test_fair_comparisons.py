@@ -38,11 +38,11 @@ def summary_lines(name, label, **options):
     [
         ("server", {}, []),
         ("async", LEAVING, []),
-        ("server", LEAVING, ["at_least 50% of the cohort (the default)"]),
-        ("own", LEAVING, ["at_least 1 of the cohort (the default)"]),
-        ("own", {**LEAVING, "at_least": 1.0}, ["at_least 100% of the cohort"]),
-        ("hierarchy", {"deadline_s": 9}, ["at_least 50% of each group's cohort (the default)"]),
-        ("gossip", LEAVING, ["at_least 0 of each peer's neighbours (the default)"]),
+        ("server", LEAVING, ["at least 50% of the cohort (the default of 'at_least')"]),
+        ("own", LEAVING, ["at least 1 of the cohort (the default of 'at_least')"]),
+        ("own", {**LEAVING, "at_least": 1.0}, ["at least 100% of the cohort"]),
+        ("hierarchy", {"deadline_s": 9}, ["at least 50% of each group's cohort (the default of 'at_least')"]),
+        ("gossip", LEAVING, ["at least 0 of each peer's neighbours (the default of 'at_least')"]),
     ],
 )
 def test_the_summary_states_the_quorum_if_clients_can_be_absent(name, options, quorum):

@@ -76,7 +76,7 @@ class Participation:
         enough = self.quorum_sizes(cohort)[0]
         for name, value in (("enough", self.enough), ("at_least", self.at_least)):
             if isinstance(value, int) and value > cohort:
-                raise option_error(name, f"is {value}, and {holder} asks only {cohort} in a round")
+                raise option_error(name, f"is {value}, but {holder} selects only {cohort} per round")
         if self.at_least is not None and answers_needed(self.at_least, cohort) > enough:
             raise option_error(
                 "at_least",
