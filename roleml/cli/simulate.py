@@ -189,6 +189,12 @@ def _parse_workers(text: str) -> int | str:
         raise argparse.ArgumentTypeError(f"{error}; 'auto' chooses the number") from None
 
 
+def _resume_advice(experiment: Experiment) -> str:
+    if "checkpoint" in experiment.actor:
+        return "To continue from the last checkpoint, repeat the command with --resume"
+    return "Only a run with --checkpoint can be resumed"
+
+
 def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     """Run an experiment, show its progress, report and result, and return the exit code."""
     from roleml.cli.simulate_front_end import CommandFrontEnd
@@ -202,7 +208,7 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
         except CommandError:
             raise
         except Interruption as interruption:
-            _say("interrupted; all actors were stopped")
+            _say(f"interrupted; all actors were stopped. {_resume_advice(experiment)}")
             ending.exit_code = interruption.exit_code  # handlers may still compute, and torch would abort
             write_report(front_end.shown_folder)
             return interruption.exit_code

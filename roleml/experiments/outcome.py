@@ -106,7 +106,7 @@ class Outcome:
             learning = f"{size(nbytes)} sent for training, "
         lines = [
             f"{self.roles} roles on {self.actors} actors, {self.took}, {learning}"
-            f"{self.bytes_sent / 1e6:.1f} MB in {self.messages_sent} messages through the broker"
+            f"{size(self.bytes_sent)} of traffic in {self.messages_sent} messages"
         ]
         if isinstance(self.result, Mapping):
             shown = {
@@ -119,9 +119,8 @@ class Outcome:
             }
             if "round" in shown and self.run is not None:  # the library's key counts from 0
                 shown["round"] = self.stored.result.chosen_round or shown["round"]
-            lines.append(
-                printable(", ".join(f"{key} {_format_value(value)}" for key, value in shown.items()))
-            )
+            values = ", ".join(f"{key} {_format_value(value)}" for key, value in shown.items())
+            lines.append(printable(values and f"result: {values}"))
         elif self.result is not None:
             lines.append(printable(str(self.result), indent=""))
         if self.run is not None:

@@ -17,7 +17,7 @@ from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.core.advisories import advisory
-from roleml.experiments.device_profiles import has_visible_outages
+from roleml.experiments.device_profiles import describe_device, has_visible_outages
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.choices.schedules import describe_schedule
@@ -46,7 +46,6 @@ from roleml.library.models.arrays import leaves
 from roleml.library.models.device_facts import device_lines
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
-from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.client_weights import clients_file, stored_clients
 from roleml.library.prediction.saved import needs_model
@@ -88,9 +87,20 @@ _PUBLISHED_NAMES = {
     name.lower(): name
     for name in "FedAvg FedAvgM FedProx SCAFFOLD FedNova FedBN Ditto FedAdam FedYogi FedAdagrad".split()
 }
+#: the options that the line `method` mentions if they are set, each in words with a place for its value
+_OPTION_WORDS = {
+    "precision": "{} precision",
+    "accumulate": "gradients accumulated over {} batches",
+    "max_grad_norm": "gradients clipped to norm {}",
+    "merger": "aggregation by {}",
+    "enough": "a round ends after {}",
+    "at_least": "a round needs at least {}",
+    "deadline_s": "a deadline of {} s per round",
+    "max_seconds": "a time limit of {} s",
+}
 _NOT_COVERED_FOR_CLIENTS = (
-    "not covered by DP: the scores that the server computes on its held-out data, and the data's scales and "
-    "categories"
+    "not covered by DP: the scores that the server computes on its held-out data, and the preprocessing "
+    "statistics"
 )
 _CANNOT_PREDICT = "the shared model alone cannot predict, since the clients keep part of it"
 
@@ -188,11 +198,15 @@ class Overview:
         """Yield a summary line about simulated devices and the virtual clock, if the run uses either."""
         devices = self.experiment.devices
         clock = f"on the {self.experiment.clock} clock"
+        if self.experiment.clock == "virtual":
+            clock += ", so delays take no real time"
         name_of = self.experiment.notes.name_of
         parts = []
         for pattern, entry in devices.items():
-            names = "clients" if pattern == ClientNames.ALL else "|".join(map(name_of, pattern.split("|")))
-            parts.append(f"{names}: {format_setting(entry)}")
+            names = "|".join(map(name_of, pattern.split("|")))
+            if pattern == ClientNames.ALL:
+                names = "other clients" if parts else "clients"
+            parts.append(f"{names}: {describe_device(entry)}")
         if len(parts) > 3:
             parts[2:] = [f"{len(parts) - 2} more patterns"]
         if devices or self.experiment.clock != "real":
@@ -268,13 +282,11 @@ class Overview:
             (step.arguments for step in read_steps(self._method.updates or ()) if step.cls is Noise), None
         )
         if options.of == "records":
-            yield (
-                "privacy",
-                f"record-level DP (DP-SGD) for the training set, with epsilon {options.epsilon:g}",
-            )
+            budget = f"epsilon {options.epsilon:g} and delta {options.delta:g}"
+            yield "privacy", f"record-level DP (DP-SGD) for the training set, with {budget}"
             yield (
                 "note",
-                "not covered by DP: the validation and test sets, and the data's scales and categories",
+                "not covered by DP: the validation and test sets, and the preprocessing statistics",
             )
         elif noise is not None:
             epsilon = f"epsilon {noise['epsilon']:g}" if noise["epsilon"] else "an unlimited epsilon"
@@ -325,7 +337,7 @@ class Overview:
         if takes_turns and isinstance(architecture, Serverless):
             text += ", as many updates per round as there are peers"
         elif takes_turns:
-            text += ", the clients that answer first"
+            text += ", without waiting for slow clients"
         elif isinstance(per_round, int):
             text += f", {counted(per_round, 'client')} per round"
         elif per_round == 1:
@@ -342,9 +354,13 @@ class Overview:
             text += f", {counted(options.epochs, 'local epoch')}"
         if self.plan.rates:
             text += f"; lr from {describe_schedule(self.plan.rates)}{self._listed_rounds(self.plan.rates)}"
-        for name in (*STEP_OPTIONS, "merger", "enough", "at_least", "deadline_s", "max_seconds"):
-            if getattr(options, name) is not None:
-                text += f"; {name} {format_setting(getattr(options, name))}"
+        for name, words in _OPTION_WORDS.items():
+            value = getattr(options, name)
+            if value is not None:
+                is_update_count = name in ("enough", "at_least")
+                text += "; " + words.format(
+                    _describe_updates(value) if is_update_count else format_setting(value)
+                )
         if solves == UNTIL_CONVERGED:
             text += "; the run ends when the weights have converged"
         elif solves:
@@ -709,6 +725,11 @@ def rounds_in(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
         metrics = {name: value for name, value in numbers.items() if name not in ("time", "step")}
         rounds.append({"round": entry["step"], **metrics})
     return rounds
+
+
+def _describe_updates(amount: float) -> str:
+    """Return a value of `enough` or `at_least` in words: "3 updates", or "50% of the updates"."""
+    return counted(amount, "update") if isinstance(amount, int) else f"{100 * amount:g}% of the updates"
 
 
 def _describe_steps(steps: Sequence[Any]) -> str:

@@ -25,7 +25,7 @@ from roleml.simulation.simulated_devices.device import Device, check_devices, de
 ROLE = "roleml.essentials.Role"
 PATH = Path("/nowhere/study/config.yaml")
 OUTCOME = Outcome(None, 1.26, 2, 3, 4_500_000, 6)
-FIRST_LINE = "3 roles on 2 actors, 1.3 s, 4.5 MB in 6 messages through the broker"
+FIRST_LINE = "3 roles on 2 actors, 1.3 s, 4.5 MB of traffic in 6 messages"
 
 
 @pytest.fixture(autouse=True)
@@ -251,7 +251,7 @@ def test_each_limit_of_a_connection_delays_messages_and_no_handlers(key: str) ->
     [
         (None, []),
         (0, ["0"]),
-        ({"loss": 0.123456, "rounds": 2, "all": [1], "by": {}}, ["loss 0.1235, rounds 2"]),
+        ({"loss": 0.123456, "rounds": 2, "all": [1], "by": {}}, ["result: loss 0.1235, rounds 2"]),
     ],
 )
 def test_a_summary_has_the_single_values_of_the_result(result: Any, lines: list[str]) -> None:

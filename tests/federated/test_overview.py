@@ -58,8 +58,8 @@ def outcome(result: Any = None, folder: str = "runs/r", warnings: Any = (), **op
 
 CHOICE = "; best model by validation accuracy"
 TESTS = (
-    "not covered by DP: the scores that the server computes on its held-out data, and the data's scales and "
-    "categories"
+    "not covered by DP: the scores that the server computes on its held-out data, and the preprocessing "
+    "statistics"
 )
 NOISE = ["delta", {"clip": {"norm": 1}}, {"noise": {"multiplier": 1}}]
 FEW = "client-level DP adds so much noise that models learn little with fewer than 100 clients"
@@ -78,6 +78,14 @@ FEW = "client-level DP adds so much noise that models learn little with fewer th
             {"per_round": 0.5, "patience": 1, "algorithm": {"type": "fedadam"}},
             "method",
             [f"up to 10 rounds of FedAdam, 50% of the clients per round, 1 local epoch{CHOICE}"],
+        ),
+        (
+            {"enough": 3, "at_least": 0.5, "deadline_s": 9, "validation": 0},
+            "method",
+            [
+                "10 rounds of FedAvg, all clients, 1 local epoch; a round ends after 3 updates; a round "
+                "needs at least 50% of the updates; a deadline of 9 s per round"
+            ],
         ),
         (SCRIPT, "method", ["10 rounds of FedAvg, all clients"]),
         (SCRIPT, "own.py", ["runs in a process for each client"]),

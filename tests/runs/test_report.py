@@ -230,7 +230,7 @@ def test_calls_between_roles_are_listed_with_their_numbers(actors: Actors) -> No
     text = html(run_of(actors={name: server.reports_of([name])[name] for name in ("c1", "c2", "server")}))
     roles = text[text.index('<div class="roles">') : text.index('id="traffic"')]
     assert roles.index("<h3>server</h3>") < roles.index("<h3>c1, c2</h3>"), "callers come first"
-    assert "<li>→ <b>learn x3</b> of c1, c2/learner</li>" in roles
+    assert "<li>calls <b>learn (3 times)</b> on learner at c1, c2</li>" in roles
 
 
 @pytest.mark.parametrize("time", ["now", -1, float("inf"), 10**400])

@@ -60,7 +60,7 @@ def test_a_report_has_the_real_date_and_simulated_times(capsys):
     for expected in ("began 2026-03-04 05:06:07", "7.0 d simulated in 12.5 s", " 6 d ", "+1d 18:00:00.000"):
         assert expected in text
     assert re.search(
-        r"mean h\s+longest h\s+total d .*client/trainer\s+4\s+21.000\s+21.000\s+3.50\s+50 %", text
+        r"mean \(h\)\s+longest \(h\)\s+total \(d\) .*client/trainer\s+4\s+21.000\s+21.000\s+3.50\s+50 %", text
     )
     assert "2001" not in text
     assert " left " not in words(html(run, live="page"))  # the pace in simulated time tells no real time

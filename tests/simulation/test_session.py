@@ -320,7 +320,7 @@ def test_an_interruption_stops_all_actors(folder: Path) -> None:
         program.line_with(" actors have started")
         program.interrupt()
         assert program.end() == 128 + signal.SIGINT, program.text
-    assert "interrupted; all actors were stopped" in program.text
+    assert "interrupted; all actors were stopped. Only a run with --checkpoint can be" in program.text
     assert "Traceback" not in program.text
 
 

@@ -60,6 +60,11 @@ class Straggler:
         return sum(self.by_phase.values())
 
     @property
+    def is_mostly_absent(self) -> bool:
+        """True if it was offline or silent for most of the time that the rounds waited for it."""
+        return self.by_phase.get(OFFLINE, 0.0) + self.by_phase.get(UNANSWERED, 0.0) > self.seconds / 2
+
+    @property
     def causes(self) -> str:
         """Its longest phases, with their mean seconds in the rounds that it has decided.
 
@@ -224,7 +229,7 @@ def has_notable_straggler(account: StoredAccount, without_update: Collection[str
     total_s = sum(period.seconds for period in account.rounds)
     if sum(each.seconds for each in group) < max(NOTABLE_S, _TELLING_SHARE * total_s):
         return False
-    if slowest.by_phase[OFFLINE] + slowest.by_phase[UNANSWERED] > slowest.seconds / 2:
+    if slowest.is_mostly_absent:
         return True
     channels = account.callees.get(slowest.actor, CalleeTimes()).channels.values()
     turns = min((times.calls for times in channels), default=0)
@@ -275,11 +280,15 @@ def slowest_line(
     if validator is not None:
         line += f"; for a validation, {validator.causes}"
     callees = account.callees
+    turn_s = turn_seconds(account)
+    if slowest.is_mostly_absent:  # the speed of clients that always answer is beside the point
+        turn_s = {actor: seconds for actor, seconds in turn_s.items() if callees[actor].unanswered}
+    line += _others_remark(account, slowest.actor, turn_s, name_of)
     late = max(sorted(callees), key=lambda actor: callees[actor].unanswered, default=slowest.actor)
     if late != slowest.actor and misses_rounds(account, late):
         calls = counted(callees[late].calls, "call")
-        line += f"; {name_of(late)} missed {callees[late].unanswered} of {calls}"
-    return line + _others_remark(account, slowest.actor, turn_seconds(account), name_of)
+        line += f"; {name_of(late)} did not answer {callees[late].unanswered} of {calls} in time"
+    return line
 
 
 def _others_remark(
