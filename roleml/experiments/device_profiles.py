@@ -231,7 +231,7 @@ def keys_of(entry: Any) -> dict[str, Any]:
 
 #: each key of a device in words, with a place for its value
 _KEY_WORDS = {
-    "profile": "the '{}' preset",
+    "profile": "the speed and connection of the '{}' preset",
     "seconds_per_sample": "{} s of training per sample",
     "speed": "{} times the normal speed",
     "up_mbps": "{} Mbit/s upload",
@@ -248,7 +248,7 @@ _KEY_WORDS = {
 
 
 def describe_device(entry: Any) -> str:
-    """Return a valid entry of `devices` in words, such as "the 'phone' preset, 1 to 10 Mbit/s upload"."""
+    """Return a valid entry of `devices` in words, such as "1 to 10 Mbit/s upload, 20 ms latency"."""
     keys = {"profile": entry} if isinstance(entry, str) else entry or {}
     phrases = [_describe_key(key, value) for key, value in keys.items() if value not in (None, {})]
     return ", ".join(phrases) or "no delays"

@@ -309,7 +309,7 @@ class Overview:
         if quorum and can_be_absent(participation, devices):
             if {"merger", "secure-sum"} & self.plan.require_choices().features:
                 quorum += ", or more if the 'merger' or secure aggregation needs more"
-            yield "quorum", quorum
+            yield "quorum", f"each round waits for {quorum}"
         would_wait = self._resumable and options.wait_for_lost is None and shape != "turns"
         if would_wait and has_visible_outages(devices):
             yield "note", _REAL_ACTORS_WAIT
@@ -357,10 +357,8 @@ class Overview:
         for name, words in _OPTION_WORDS.items():
             value = getattr(options, name)
             if value is not None:
-                is_update_count = name in ("enough", "at_least")
-                text += "; " + words.format(
-                    _describe_updates(value) if is_update_count else format_setting(value)
-                )
+                describe = _describe_updates if name in ("enough", "at_least") else format_setting
+                text += f"; {words.format(describe(value))}"
         if solves == UNTIL_CONVERGED:
             text += "; the run ends when the weights have converged"
         elif solves:

@@ -97,7 +97,7 @@ def test_the_command_shows_the_devices_and_records_their_trace(capsys: pytest.Ca
     words = "train t.csv --model mlp --target label --clients 2 --rounds 1 --clock real -o run"
     assert main([*words.split(), "--devices", "{profile: phone, trace: week.csv}"]) == 0
     shown = " ".join("".join(capsys.readouterr()).split())
-    assert "devices clients: the 'phone' preset, online as listed in " in shown
+    assert "devices clients: the speed and connection of the 'phone' preset, online as listed in " in shown
     assert "on the real clock" in shown
     recorded = yaml.safe_load(Path("run/config.yaml").read_text())["experiment"]["devices"]
     assert recorded["client.*"]["trace"] == str(Path("week.csv").absolute())
@@ -106,7 +106,7 @@ def test_the_command_shows_the_devices_and_records_their_trace(capsys: pytest.Ca
 @pytest.mark.parametrize(
     ("entry", "text"),
     [
-        ("phone", "the 'phone' preset"),
+        ("phone", "the speed and connection of the 'phone' preset"),
         (None, "no delays"),
         ({"up_mbps": [1, 10], "latency_ms": 20}, "1 to 10 Mbit/s upload, 20 ms latency"),
         ({"online": [[0, 30], [45, None]]}, "online from 0 s to 30 s and from 45 s"),

@@ -131,6 +131,8 @@ def show(
     if not comparison.metrics:
         raise CommandError("these runs have no metrics: no role has logged numbers")
     print(ComparisonTable(comparison, arguments.last), flush=True)
+    if any(group.runs[1:] for group in comparison.groups):
+        print("values are the mean and standard deviation over a row's runs", file=sys.stderr)
     if any(group.interval(name) for group in comparison.groups for name in comparison.metrics):
         print(_INTERVALS, file=sys.stderr)
     if comparison.others:

@@ -265,9 +265,14 @@ def slowest_line(
     noun = "round"
     if len(rounds) < max(period.number for period in rounds):  # an interruption has cut a measurement short
         noun = "measured round"
-    is_client = slowest.actor not in callers_of(account)
+    callees = account.callees
+    late = max(sorted(callees), key=lambda actor: callees[actor].unanswered, default=slowest.actor)
+    is_another_late = late != slowest.actor and misses_rounds(account, late)
+    title = "slowest" if slowest.actor in callers_of(account) else "slowest client"
+    if is_another_late and not slowest.is_mostly_absent:
+        title += " to answer"
     line = (
-        f"{name_of(slowest.actor)} was the {'slowest client' if is_client else 'slowest'} in "
+        f"{name_of(slowest.actor)} was the {title} in "
         f"{slowest.rounds} of {counted(len(rounds), noun)}: {slowest.causes}"
     )
     if slowest.actor in without_update:
@@ -279,13 +284,11 @@ def slowest_line(
         validator = _downloading_validator(account, slowest.actor)
     if validator is not None:
         line += f"; for a validation, {validator.causes}"
-    callees = account.callees
     turn_s = turn_seconds(account)
     if slowest.is_mostly_absent:  # the speed of clients that always answer is beside the point
         turn_s = {actor: seconds for actor, seconds in turn_s.items() if callees[actor].unanswered}
     line += _others_remark(account, slowest.actor, turn_s, name_of)
-    late = max(sorted(callees), key=lambda actor: callees[actor].unanswered, default=slowest.actor)
-    if late != slowest.actor and misses_rounds(account, late):
+    if is_another_late:
         calls = counted(callees[late].calls, "call")
         line += f"; {name_of(late)} did not answer {callees[late].unanswered} of {calls} in time"
     return line

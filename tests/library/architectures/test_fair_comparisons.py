@@ -46,7 +46,7 @@ def summary_lines(name, label, **options):
     ],
 )
 def test_the_summary_states_the_quorum_if_clients_can_be_absent(name, options, quorum):
-    assert summary_lines(name, "quorum", **options) == quorum
+    assert summary_lines(name, "quorum", **options) == [f"each round waits for {each}" for each in quorum]
 
 
 @pytest.mark.slow

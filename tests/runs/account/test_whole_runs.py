@@ -97,7 +97,7 @@ def test_the_summary_names_the_planted_straggler_and_its_cause(architecture, fau
     [
         (
             {"enough": 2},
-            "client2 was the slowest client in 2 of 2 rounds: 20 s training; "
+            "client2 was the slowest client to answer in 2 of 2 rounds: 20 s training; "
             "client3 did not answer 2 of 2 calls in time",
         ),
         ({"deadline_s": 35}, "client4 was the slowest client in 2 of 2 rounds: 35 s without an answer"),
@@ -106,6 +106,14 @@ def test_the_summary_names_the_planted_straggler_and_its_cause(architecture, fau
 def test_a_late_client_decides_a_round_with_a_deadline_but_not_one_with_a_quorum(options, line):
     devices = {f"client{i}": {"seconds": {"train2": 10 * i}} for i in (1, 2, 3, 4)}
     assert line in simulate("server", clock="virtual", devices=devices, **options).summary()
+
+
+def test_clients_that_always_answer_are_not_as_slow_as_one_that_went_offline():
+    device = {"seconds": {"train2": 10}}
+    devices = {"client1": {**device, "online": [[0, 15]], "outages": "visible"}, "client.*": device}
+    summary = simulate("server", clock="virtual", devices=devices).summary()
+    assert "client1 was the slowest client in " in summary
+    assert "similarly slow" not in summary
 
 
 @pytest.mark.parametrize(("back_s", "tested"), [(300, 4), (3000, 3)])
