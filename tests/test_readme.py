@@ -243,7 +243,7 @@ def test_the_architectures_of_the_manual_run_over_rabbitmq(tmp_path: Path, broke
     alone = type_in(tmp_path, ["roleml simulate screening.yaml"])
     said = type_in(tmp_path, broker_commands("write-roles/first-roles.md"), ROLEML_BROKER=broker_url)
     assert "rejected: client4/client\n" in said
-    assert re.findall(r"(?m)^  val_accuracy 0\.9.*\n", alone)[0] in said
+    assert re.findall(r"(?m)^  result: val_accuracy 0\.9.*\n", alone)[0] in said
     assert "worker2/worker wants 3" in said
 
 

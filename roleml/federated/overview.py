@@ -201,7 +201,7 @@ class Overview:
         if self.experiment.clock == "virtual":
             clock += ", so delays take no real time"
         name_of = self.experiment.notes.name_of
-        parts = []
+        parts: list[str] = []
         for pattern, entry in devices.items():
             names = "|".join(map(name_of, pattern.split("|")))
             if pattern == ClientNames.ALL:

@@ -36,11 +36,8 @@ def score_lines(
             f"{_format_samples(result.scores.headline)} from {clients}; ranges are 95% confidence intervals",
         )
     if result.personal_round is not None:
-        which = "the last round," if result.personal_round == result.last_step else "round"
-        yield (
-            "personal",
-            f"the personal models and their test scores are from {which} {result.personal_round}",
-        )
+        which = f"round {result.personal_round}" + " (the last)" * (result.personal_round == result.last_step)
+        yield "personal", f"the clients' test scores are for their personal models, from {which}"
     yield from _own_model_lines(result.scores)
     yield from baseline
     yield from _each_client_lines(result.by_client)

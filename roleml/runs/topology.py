@@ -126,7 +126,7 @@ class Drawing:
 def _label_with_count(label: str, number: int) -> str:
     """Return an edge label such as "train (5 times)", or only the label if the number is 0."""
     if number:
-        return f"{label} (once)" if number == 1 else f"{label} ({number:,} times)"
+        return f"{label} ({number} {'time' if number == 1 else 'times'})"
     return label
 
 

@@ -104,7 +104,7 @@ def test_the_weights_are_those_of_a_run_that_stops_at_the_named_round(algorithm)
     if algorithm in ("fedbn", FEDPER, OwnHead):
         assert_equal_clients(run, stopped)
         assert run.result["clients.val_loss"] == run.metrics[chosen - 1]["clients.val_loss"]
-        assert named_round(run, "their test scores are from round") == chosen
+        assert named_round(run, "their personal models, from round") == chosen
     else:
         assert_equal_weights(run, stopped)
         assert run.result["test_loss"] == stopped.result["loss"]

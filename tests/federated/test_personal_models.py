@@ -234,9 +234,7 @@ def test_without_a_declaration_the_server_chooses_the_round_and_the_personal_mod
         plain.result["test_loss"],
     )
     assert run.result["clients.test_loss"] == loss_of_own_models(run, "test")
-    assert "the personal models and their test scores are from the last round, 2" in " ".join(
-        str(run).split()
-    )
+    assert "are for their personal models, from round 2 (the last)" in " ".join(str(run).split())
     assert "client='east'" in str(run)
 
 

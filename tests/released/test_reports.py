@@ -48,7 +48,7 @@ KNOWN_SCORES = {
 #: clients, which no release lists
 NOT_COMPARED = re.compile(
     r"<(style|script)\b.*?</\1>|took part</dt><dd>.*?</dd>|repeat the run with RoleML 1\.1\.0"
-    r"|\(sample_size 100\)|; similarly slow: [^<]*",
+    r"|\(sample_size 100\)|; similarly slow: [^<;]*",
     re.DOTALL,
 )
 #: the counts of secure sums that the reports of releases showed as scores

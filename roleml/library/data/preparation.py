@@ -136,7 +136,7 @@ class Preparation:
         if source.noun == "rows" and not self.schema.inputs:
             raise ValueError(
                 f"the model was not trained on a table; pass samples of the shape {self._shape_text}, "
-                "for example in a .npy file"
+                "for example as an array in Python"
             )
         if source.noun != "rows" and self.schema.inputs and self.schema.shape:
             raise ValueError(f"the model was trained on a table; pass rows with {self._columns_text}")
