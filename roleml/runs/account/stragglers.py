@@ -196,13 +196,18 @@ def equally_slow(account: StoredAccount, actor: str, seconds: Mapping[str, float
     """Return the other actors that need about as many of these seconds as `actor`, or more.
 
     The time of an actor that misses its rounds is cut short, so it is only compared with others that do.
+    Likewise, a client is not compared with an aggregator.
     """
     least_s = _SIMILAR_SHARE * seconds.get(actor, 0.0)
-    is_late = misses_rounds(account, actor)
+    callers = callers_of(account)
+
+    def kind_of(name: str) -> tuple[bool, bool]:
+        return misses_rounds(account, name), name in callers
+
     return in_order(
         other
         for other, own_s in seconds.items()
-        if other != actor and own_s >= least_s > 0 and misses_rounds(account, other) == is_late
+        if other != actor and own_s >= least_s > 0 and kind_of(other) == kind_of(actor)
     )
 
 

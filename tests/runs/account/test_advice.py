@@ -254,6 +254,12 @@ def test_equally_slow_connections_are_named_together(seconds, finding, remark):
     assert slowest_line(account).endswith(remark)
 
 
+def test_an_aggregator_is_not_among_the_similarly_slow_clients():
+    account = sites_with("training", *[(19, 20, 19, 2)] * 3)
+    account.samples.append(Period("call", 0, 1, source="east/aggregator", target="west/b"))
+    assert slowest_line(account).endswith("; similarly slow: south")
+
+
 def test_no_connection_is_blamed_if_each_round_waits_for_another():
     account = account_of([{f"site{i}": {"uploading": 10 * 1.2**i}} for i in range(8)])
     assert speed_advice(account, OPTIONS).startswith("the clients' connections are the bottleneck")
