@@ -16,8 +16,6 @@ logger = logging.getLogger("roleml.actor")
 
 #: After the timeout of `stop`, the time for everything that only needs to notice that the actor is stopping.
 LAST_MOMENT_S = 0.5
-#: A stop with at most this timeout, as after Ctrl-C in a simulation, is meant to abandon its handlers.
-_ABRUPT_S = 0.1
 
 
 class Shutdown:
@@ -103,12 +101,10 @@ class Shutdown:
             return
         roles = [name for name, control in self._parts.statuses.ctrls.items() if control.executing]
         calls = [str(pending) for pending in self._mailbox.unanswered]
-        timeout_s = self.deadline.timeout_s or 0
-        logger.log(
-            logging.WARNING if timeout_s > _ABRUPT_S else logging.INFO,
+        logger.warning(
             "actor %s stops, though handlers are still running after %.3g s; roles: %s; pending calls: %s",
             self._ctx.profile.name,
-            timeout_s,
+            self.deadline.timeout_s or 0,
             ", ".join(roles) or "none",
             ", ".join(calls) or "nobody",
         )
