@@ -148,7 +148,9 @@ class HubCall:
         run = replace(stored.description, folder=stored.folder.absolute())
         if stored.statistics is not None:
             statistics = replace(stored.statistics, folder=run.folder)
-            files = as_table([*data_set_lines(stored.result.sites), ("page", relative_path(statistics.page))])
+            files = as_table(
+                [*data_set_lines(stored.result.sites), ("charts", relative_path(statistics.page))]
+            )
             self._print(f"\n{statistics}\n\n{files}")
             return statistics
         summary = as_table(

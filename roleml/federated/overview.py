@@ -305,11 +305,11 @@ class Overview:
         devices = self.experiment.devices
         participation = Participation.from_options(vars(options))
         shape = self.experiment.description.round_shape
-        quorum = describe_quorum(participation, shape)
+        quorum = describe_quorum(participation, shape, with_enough=False)  # the method's line has it
         if quorum and can_be_absent(participation, devices):
             if {"merger", "secure-sum"} & self.plan.require_choices().features:
                 quorum += ", or more if the 'merger' or secure aggregation needs more"
-            yield "quorum", f"each round waits for {quorum}"
+            yield "quorum", f"each round needs updates from {quorum}"
         would_wait = self._resumable and options.wait_for_lost is None and shape != "turns"
         if would_wait and has_visible_outages(devices):
             yield "note", _REAL_ACTORS_WAIT

@@ -90,7 +90,7 @@ class _StatisticsOverview(_TabularOverview):
         page = Path(min(relative_path(statistics.page), str(statistics.page), key=len))
         files = [
             ("report", str(page.with_name(PAGE))),
-            ("page", str(page)),
+            ("charts", str(page)),
             ("numbers", f"{page.with_suffix('.json')} and {page.with_suffix('.csv').name}"),
         ]
         return f"\n{statistics}\n\n{as_table([*self._result_lines(outcome), *files])}"

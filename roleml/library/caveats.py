@@ -15,7 +15,7 @@ from roleml.shared.units import some_of
 _MOST_NAMES = 10
 #: The protection that `verify_keys: false` gives up. It goes with each mention of that rule.
 UNVERIFIED_KEYS_LIMIT = (
-    "Whoever controls the hub or the broker, or runs signed code at the hub, can then read each site's "
+    "Whoever controls the hub or the broker, or is allowed to run code on the hub, can then read each site's "
     "updates, and anyone who steals a site's invitation file can impersonate that site"
 )
 

@@ -196,7 +196,7 @@ def _queues(api: ManagementAPI, vhost: str, survey: Survey) -> Iterator[Finding]
             "does",
         )
     elif not waiting:
-        yield Finding("ok", "consumers", "no offline actor has a backlog")
+        yield Finding("ok", "consumers", "no messages are waiting for an offline process")
 
 
 def _leftovers(api: ManagementAPI, vhost: str) -> Iterator[Finding]:

@@ -216,7 +216,7 @@ def _spread_lines(result: RunResult, has_held_out_clients: bool) -> Iterator[Lin
     elif result.is_from_scripts:
         where = "as last reported"
     else:
-        where = "on their local data"
+        where = f"on each client's {part_of(metric) or 'test'} set"
     has_own_models = any(plain_name(name).startswith(OWN) for name in result.scores.numbers)
     if has_own_models and not plain_name(metric).startswith(OWN):
         where = f"of the mean model {where}"

@@ -308,7 +308,7 @@ def test_the_last_failure_is_shown(
     assert re.search(failure, text)
     rows = {line.split()[0]: line.split() for line in text.splitlines() if line[:1].isalpha()}
     assert rows["ROLE"] == ["ROLE", "STATUS", "UP", "WAITING", "RUNNING", "HANDLED", "FAILED", "SENT"]
-    assert "WAITING is the backlog" in text
+    assert "count each role's incoming messages" in text
     row = rows["client1/trainer"]
     assert (row[1], row[5:8]) == ("READY", ["0", "0", "1"])
     assert row[4] in ("0", "?")  # the broker counts the messages of new queues late

@@ -232,8 +232,8 @@ def test_a_list_of_actors_is_checked_as_a_whole(folder: Path) -> None:
         (9, "there are two actors named 'client'"),
     }
     assert {warning.text for warning in findings.warnings} == {
-        "no role can reach lonely/hermit: no relationship names it",
-        "no role can reach server/server: no relationship names it",
+        "no role can reach lonely/hermit: no actor lists it under 'relationships'",
+        "no role can reach server/server: no actor lists it under 'relationships'",
         "every user of the broker can call role 'trainer', and read or replace its model; "
         "restrict access, as in 'callers: [server]'",
     }

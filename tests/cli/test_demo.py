@@ -197,4 +197,4 @@ def test_an_interrupted_run_stops_cleanly_and_keeps_its_results(tmp_path: Path, 
     assert (folder / "model.npz").exists()
     (log,) = folder.glob("server-*.log")
     assert "actor now stopped" in log.read_text(encoding="utf-8")
-    assert "handlers are still running" not in log.read_text(encoding="utf-8")
+    assert "abandoned the work" not in log.read_text(encoding="utf-8")

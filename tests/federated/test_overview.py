@@ -211,7 +211,7 @@ def test_numbers_have_the_digits_that_matter() -> None:
 
 @pytest.mark.parametrize(
     ("options", "where"),
-    [({}, "on their local data"), (SCRIPT, "as last reported")],
+    [({}, "on each client's test set"), (SCRIPT, "as last reported")],
     ids=["model", "script"],
 )
 def test_the_spread_is_that_of_the_main_metric_on_the_test_part(options: Any, where: str) -> None:

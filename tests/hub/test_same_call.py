@@ -304,7 +304,7 @@ def test_own_loops_and_compressed_updates_work_on_sites(world: World, mine: Any)
 def test_statistics_come_from_the_sites(world: World, mine: Any, capsys: pytest.CaptureFixture[str]) -> None:
     statistics = federated.statistics("patients", hub=world.urls["alice"], fleet={"at_least": 3})
     assert statistics.study["columns"]["age"]["all"]["count"] == 60
-    assert "north used the local data that its owner provides for all runs" in capsys.readouterr().out
+    assert "north used its local data" in capsys.readouterr().out
 
 
 @pytest.mark.long

@@ -104,7 +104,9 @@ def test_a_backlog_without_a_consumer_has_the_remedy_for_its_cause(pages: Any, r
 
 @pytest.mark.parametrize("change", [{"consumers": 1}, {"messages_ready": 0}, {"name": "foreign"}])
 def test_other_queues_are_no_backlog(change: dict[str, Any]) -> None:
-    assert found("consumers", queues=[WAITING | change]) == ["ok: no offline actor has a backlog -> "]
+    assert found("consumers", queues=[WAITING | change]) == [
+        "ok: no messages are waiting for an offline process -> "
+    ]
 
 
 def test_the_backlog_of_a_missing_role_is_left_to_the_survey() -> None:

@@ -28,6 +28,10 @@ In a folder of runs, such as a sweep's, all runs are compared. Incomplete runs a
 
 PLOT = "comparison.png"
 _INTERVALS = "95% CI: the uncertainty from the test set's size, and from the seeds if a row has several runs"
+_MODELS = (
+    "local models: the average score of the clients' models; mean model: the score of their averaged "
+    "weights. If all clients share one global model, both are its score"
+)
 
 
 def register(commands: Any) -> None:
@@ -121,6 +125,7 @@ def show(
 ) -> Comparison:
     """Print the table of these runs, and write the files. The plot is among them if `draws` is true."""
     from roleml.runs.compare.comparison import compare
+    from roleml.runs.compare.own_models import names_model
     from roleml.runs.compare.recorded_run import read_run
     from roleml.runs.compare.table import ComparisonTable, to_csv, to_latex, to_markdown
     from roleml.runs.finding import shown_path
@@ -135,6 +140,8 @@ def show(
         print("values are the mean and standard deviation over a row's runs", file=sys.stderr)
     if any(group.interval(name) for group in comparison.groups for name in comparison.metrics):
         print(_INTERVALS, file=sys.stderr)
+    if any(map(names_model, comparison.metrics)):
+        print(_MODELS, file=sys.stderr)
     if comparison.others:
         names = ", ".join(comparison.others[:10]) + (", ..." if len(comparison.others) > 10 else "")
         print(

@@ -17,7 +17,7 @@ from roleml.shared.units import ago, counted, size
 __all__ = ["ago", "lines", "remarks", "size", "table"]
 
 HEADINGS = "ROLE STATUS UP WAITING RUNNING HANDLED FAILED RATE/s SENT".split()
-LEGEND = "(WAITING is the backlog. It counts calls and events, as do RUNNING, HANDLED and FAILED.)"
+LEGEND = "(WAITING, RUNNING, HANDLED and FAILED count each role's incoming messages.)"
 TEXTS = ("ROLE", "STATUS")
 #: The columns to omit if the terminal is too narrow, in this order.
 LEAST = ("SENT", "UP", "HANDLED", "RUNNING")

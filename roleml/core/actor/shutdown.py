@@ -102,9 +102,10 @@ class Shutdown:
         roles = [name for name, control in self._parts.statuses.ctrls.items() if control.executing]
         calls = [str(pending) for pending in self._mailbox.unanswered]
         logger.warning(
-            "actor %s stops, though handlers are still running after %.3g s; roles: %s; pending calls: %s",
+            "actor %s stopped after waiting %.3g s, and abandoned the work that was still running; "
+            "roles: %s; pending calls: %s",
             self._ctx.profile.name,
             self.deadline.timeout_s or 0,
             ", ".join(roles) or "none",
-            ", ".join(calls) or "nobody",
+            ", ".join(calls) or "none",
         )

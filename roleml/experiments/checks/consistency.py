@@ -365,7 +365,7 @@ class Check:
                     and not runs_itself
                     and RoleInstanceID(actor.name, name) not in named
                 ):
-                    text = f"no role can reach {actor.name}/{name}: no relationship names it"
+                    text = f"no role can reach {actor.name}/{name}: no actor lists it under 'relationships'"
                     self.warn(role.path, text, Code.UNREACHABLE)
 
 

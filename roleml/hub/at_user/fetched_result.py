@@ -21,7 +21,7 @@ from roleml.shared.units import counted, some_of
 #: the sites' warnings about their data, such as the notes on leaks, that stand below a result
 _MOST_OF_DATA = 10
 #: the words for a data set that a site offers under any name
-_FOR_ALL_RUNS = "the local data that its owner provides for all runs"
+_FOR_ALL_RUNS = "its local data"
 
 
 def summary_lines(run: Run) -> Iterator[Line]:

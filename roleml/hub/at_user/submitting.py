@@ -173,8 +173,8 @@ class Preparation:
             in_use = DeliveredModel.fetch(client, name, fleet)
         if in_use is None:
             self._say(
-                f"no model named {name!r} is in use yet, so the new one is compared only with a trivial "
-                "baseline"
+                f"no model named {name!r} is in use yet, so the new one is delivered unless it is worse "
+                "than a naive prediction, such as the most common class"
             )
             return submission
         submission = with_comparison(submission, in_use, self._draft.key_file)

@@ -26,7 +26,7 @@ _REWORDINGS = {
     r"its rule 'requires' needs the step secure-sum": "the site rule 'requires' demands secure aggregation",
     # The counts of a withdrawn model are no longer updated.
     r"the model (\S+) is stored on .*; the hub no longer offers it$": (
-        r"the hub no longer distributes this run's version of the model '\1'"
+        r"this run's version of the model '\1' was replaced or withdrawn, so sites no longer receive it"
     ),
     r"the model (\S+) is (?=stored on |held back: |being sent )": r"the model '\1' is ",
 }

@@ -24,7 +24,10 @@ def describe_rule(key: str, rule: object) -> str:
         case "verify_keys", False:
             return "false: the site trusts the hub, and does not check the other sites' identities"
         case "min_count", int(rows):
-            return f"the site drops classes and withholds category names that have fewer than {rows} rows"
+            return (
+                f"the site drops the rows of any label with fewer than {rows} rows, and hides equally rare "
+                "categorical values"
+            )
         case "max_seconds", int(seconds) | float(seconds) if 0 < seconds < sys.float_info.max:
             return f"a run may take up to {duration(seconds)}"
         case "requires", list(steps):

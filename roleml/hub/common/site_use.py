@@ -21,7 +21,10 @@ _PROTECTIONS = {
     r"noise that (.+) adds for each record": r"record-level DP, with noise added by \1",
     r"noise that (.+) adds for the whole site": r"client-level DP, with noise added by \1",
     r"this device": "this site",
-    r"min_count (\d+)": r"this site drops classes and withholds category names that have fewer than \1 rows",
+    r"min_count (\d+)": (
+        r"this site drops the rows of any label with fewer than \1 rows, and hides equally rare "
+        "categorical values"
+    ),
 }
 #: the meanings of the library's roles whose names say little
 _ROLES = {
@@ -154,7 +157,7 @@ class Use:
         if self.epsilon is not None and any(each.startswith("min_count") for each in self.protection):
             protection += ", unless its DP noise is strong enough to protect them"
         roles = [
-            f"RoleML's {_ROLES[each]} (class {each!r})" if each in _ROLES else each for each in self.roles
+            f"RoleML's {_ROLES[each]}, named {each!r}" if each in _ROLES else each for each in self.roles
         ]
         return [
             ("purpose", purpose),

@@ -58,7 +58,7 @@ def progress_cells(run: RunView) -> list[str]:
         return [run.position, metric, "", ""]
     sites = f"{run.present} of {counted(len(run.hosts), 'site')}"
     if run.fleet is not None:
-        sites = counted(run.fleet.fitting, "eligible site")  # not all of them have taken part
+        sites = f"sampled from {counted(run.fleet.fitting, 'site')}"
         if run.state in OPEN:
             sites = f"{run.fleet.available} of {counted(run.fleet.fitting, 'site')} available"
     return [run.position, metric, sites, clock(run.seconds)]

@@ -32,11 +32,11 @@ def can_be_absent(participation: Participation, devices: Mapping[str, Any]) -> b
     return any(value_at(device, key) is not None for device in devices.values() for key in _ABSENCE_KEYS)
 
 
-def describe_quorum(participation: Participation, shape: str) -> str:
+def describe_quorum(participation: Participation, shape: str, *, with_enough: bool = True) -> str:
     """Return a text such as "at least 50% of the cohort", or "" for a `RoundShape` without a quorum."""
     if shape not in _COUNTED:
         return ""
-    text = f"{_thresholds(participation, shape)} of {_COUNTED[shape]}"
+    text = f"{_thresholds(participation, shape, with_enough=with_enough)} of {_COUNTED[shape]}"
     if participation.at_least is None:
         return f"{text} (the default of 'at_least')"
     return text
@@ -63,9 +63,10 @@ def quorum_warnings(runs: Sequence[RecordedRun]) -> Iterator[str]:
     )
 
 
-def _thresholds(participation: Participation, shape: str) -> str:
+def _thresholds(participation: Participation, shape: str, *, with_enough: bool = True) -> str:
     """Return `enough`, if it is set, and the `at_least` in force, as in "the first 8, but at least 50%"."""
-    values = {"the first": participation.enough, "at least": at_least_in_force(participation, shape)}
+    enough = participation.enough if with_enough else None
+    values = {"the first": enough, "at least": at_least_in_force(participation, shape)}
     return ", but ".join(
         f"{name} {100 * value:g}%" if isinstance(value, float) else f"{name} {value}"
         for name, value in values.items()

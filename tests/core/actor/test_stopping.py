@@ -194,13 +194,14 @@ def test_an_actor_stops_in_time_even_if_its_handlers_still_wait(
     call = in_thread(probe.call, at("A/worker"), "wait" if waits == "for another actor" else "hang")
     (busy if waits == "for another actor" else patient).gate.entered()
     try:
-        in_thread(actor.stop, 0.15).result(DEADLINE_S)
+        in_thread(actor.stop, 0.05).result(DEADLINE_S)
         with pytest.raises(HandlerError, match=r"actor A left before A/worker\.\w+ answered"):
             call.result(DEADLINE_S)
     finally:
         patient.gate.open()
         busy.gate.open()
-    assert "A stops, though handlers are still running after 0.15 s; roles: worker" in caplog.text
+    warning = "A stopped after waiting 0.05 s, and abandoned the work that was still running; roles: worker"
+    assert warning in caplog.text
     assert ("pending calls: B/worker.hang" in caplog.text) == (waits == "for another actor")
 
 

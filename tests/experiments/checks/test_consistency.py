@@ -113,7 +113,7 @@ def test_a_class_without_source_has_the_calls_of_its_bases() -> None:
     ("cls", "warns"), [(Desk, True), (Workshop, True), (BusyDesk, False), (Plain, False)]
 )
 def test_a_lone_role_that_only_waits_for_calls_must_be_named(cls: type, warns: bool) -> None:
-    text = "warning profiles.0.roles.x: no role can reach a/x: no relationship names it"
+    text = "warning profiles.0.roles.x: no role can reach a/x: no actor lists it under 'relationships'"
     assert found({"profiles": [actor("a", {"x": cls})]}) == [text] * warns
 
 

@@ -194,7 +194,7 @@ def test_an_ended_open_run_shows_no_outdated_or_misleading_counts() -> None:
     )
     assert explain_state(ended) == [
         "pi4 failed whenever it was selected: no column",
-        "the hub no longer distributes this run's version of the model 'wear'",
+        "this run's version of the model 'wear' was replaced or withdrawn, so sites no longer receive it",
     ]
     assert explain_state(replace(ended, fleet=FleetCounts(3, absent={"offline": 1}), failures={}))[0] == (
         "3 of 4 sites available at the end; 1 offline"
@@ -204,8 +204,9 @@ def test_an_ended_open_run_shows_no_outdated_or_misleading_counts() -> None:
 def test_an_owner_reads_the_stored_protections_in_the_terms_of_the_field() -> None:
     stored = ["noise that this device adds for each record (epsilon 2)", "min_count 5", "sandbox"]
     assert dict(Use(protection=stored, epsilon=2).lines())["protection"] == (
-        "record-level DP, with noise added by this site (epsilon 2); this site drops classes and withholds "
-        "category names that have fewer than 5 rows, unless its DP noise is strong enough to protect them"
+        "record-level DP, with noise added by this site (epsilon 2); this site drops the rows of any label "
+        "with fewer than 5 rows, and hides equally rare categorical values, "
+        "unless its DP noise is strong enough to protect them"
     )
     at_hub = Use(protection=["noise that the hub adds for the whole site"])
     assert dict(at_hub.lines())["protection"] == "client-level DP, with noise added by the hub"

@@ -39,6 +39,7 @@ def summary_lines(name, label, **options):
         ("server", {}, []),
         ("async", LEAVING, []),
         ("server", LEAVING, ["at least 50% of the cohort (the default of 'at_least')"]),
+        ("server", {**LEAVING, "enough": 3}, ["at least 50% of the cohort (the default of 'at_least')"]),
         ("own", LEAVING, ["at least 1 of the cohort (the default of 'at_least')"]),
         ("own", {**LEAVING, "at_least": 1.0}, ["at least 100% of the cohort"]),
         ("hierarchy", {"deadline_s": 9}, ["at least 50% of each group's cohort (the default of 'at_least')"]),
@@ -46,7 +47,8 @@ def summary_lines(name, label, **options):
     ],
 )
 def test_the_summary_states_the_quorum_if_clients_can_be_absent(name, options, quorum):
-    assert summary_lines(name, "quorum", **options) == [f"each round waits for {each}" for each in quorum]
+    expected = [f"each round needs updates from {each}" for each in quorum]
+    assert summary_lines(name, "quorum", **options) == expected
 
 
 @pytest.mark.slow

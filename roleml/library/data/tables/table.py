@@ -150,9 +150,9 @@ class Table:
         """Raise ValueError if a column with a valid range has mostly other cells, as from a dead sensor."""
         for name in (name for name, column in self.columns.items() if column.lacks_numbers):
             raise ValueError(
-                f"most cells in the column {name!r} are not numbers, but the run's option 'valid' expects a "
-                "numeric range; repair the data, or add their text to the run's missing-value markers "
-                "(option 'missing')"
+                f"most cells in the column {name!r} are not numbers, but the run expects numbers within an "
+                "allowed range (option 'valid'); repair the data, or add their text to the run's "
+                "missing-value markers (option 'missing')"
             )
 
     def files_with(self, name: str, categories: Collection[str]) -> list[str]:
