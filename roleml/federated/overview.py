@@ -556,7 +556,8 @@ class Overview:
         if outcome.why_separate and (self.verbose or _is_slow(outcome)):
             yield (
                 "actors",
-                f"each client ran as a separate actor, which is slower, since {outcome.why_separate}",
+                f"each client was simulated as a separate actor (node), since {outcome.why_separate}; that "
+                "takes longer, but does not affect the results",
             )
         shown = {*self._printed_warnings, *(() if _is_slow(outcome) else self.warnings_on_screen)}
         new_warnings = [text for text in outcome.warnings if text not in shown]

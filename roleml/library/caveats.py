@@ -226,7 +226,7 @@ _TEXTS = {
         "if the dataset from your 'reader' draws random numbers, the older RoleML at {sites} may have used a "
         "public seed for them, which weakens record-level DP; install RoleML 1.0.0 or later there"
     ),
-    CaveatKind.SITES_NOT_TESTED: ("the clients' scores do not include the samples of {sites}"),
+    CaveatKind.SITES_NOT_TESTED: "the clients' scores do not include the samples of {sites}",
     # Hubs also send this one as a warning, which is recognised by its text. So the text must not change.
     CaveatKind.BEGAN_WITHOUT_SITES: (
         "the run began without {sites} ({reason}), so its result lacks those data"

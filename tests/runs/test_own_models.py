@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from roleml import federated, runs
+from roleml.cli.main import main
 from roleml.library.rounds.results.stopping import Progress
 from roleml.runs.compare.recorded_run import read_run
 from roleml.shared.intervals import ENDS
@@ -34,6 +35,13 @@ def own_accuracy(run, part):
             model.set_params({name: stored[f"client{number}/{name}"] for name in model.get_params()})
             accuracies.append(model.test(run.data.batches(part))["accuracy"])
     return np.mean(accuracies)
+
+
+def test_the_command_explains_the_two_columns_only_if_it_shows_them(trained, capsys):
+    for names, is_explained in ((["gossip", "server"], True), (["server"], False)):
+        assert main(["compare", *(str(trained[name].folder) for name in names)]) == 0
+        out, err = capsys.readouterr()
+        assert ("(local models)" in out) == ("local models: the average score" in err) == is_explained
 
 
 def test_the_first_column_has_the_models_that_the_clients_hold(trained):

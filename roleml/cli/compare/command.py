@@ -125,7 +125,6 @@ def show(
 ) -> Comparison:
     """Print the table of these runs, and write the files. The plot is among them if `draws` is true."""
     from roleml.runs.compare.comparison import compare
-    from roleml.runs.compare.own_models import names_model
     from roleml.runs.compare.recorded_run import read_run
     from roleml.runs.compare.table import ComparisonTable, to_csv, to_latex, to_markdown
     from roleml.runs.finding import shown_path
@@ -140,7 +139,7 @@ def show(
         print("values are the mean and standard deviation over a row's runs", file=sys.stderr)
     if any(group.interval(name) for group in comparison.groups for name in comparison.metrics):
         print(_INTERVALS, file=sys.stderr)
-    if any(map(names_model, comparison.metrics)):
+    if comparison.has_own_models:
         print(_MODELS, file=sys.stderr)
     if comparison.others:
         names = ", ".join(comparison.others[:10]) + (", ..." if len(comparison.others) > 10 else "")

@@ -156,9 +156,7 @@ class Use:
             protection = re.sub(stored, shown, protection)
         if self.epsilon is not None and any(each.startswith("min_count") for each in self.protection):
             protection += ", unless its DP noise is strong enough to protect them"
-        roles = [
-            f"RoleML's {_ROLES[each]}, named {each!r}" if each in _ROLES else each for each in self.roles
-        ]
+        roles = [f"RoleML's {_ROLES[each]}" if each in _ROLES else each for each in self.roles]
         return [
             ("purpose", purpose),
             ("model", self.model),

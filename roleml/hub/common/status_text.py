@@ -58,7 +58,7 @@ def progress_cells(run: RunView) -> list[str]:
         return [run.position, metric, "", ""]
     sites = f"{run.present} of {counted(len(run.hosts), 'site')}"
     if run.fleet is not None:
-        sites = f"sampled from {counted(run.fleet.fitting, 'site')}"
+        sites = f"{counted(run.fleet.fitting, 'site')} to choose from"
         if run.state in OPEN:
             sites = f"{run.fleet.available} of {counted(run.fleet.fitting, 'site')} available"
     return [run.position, metric, sites, clock(run.seconds)]
@@ -283,7 +283,11 @@ def _data_and_rules(site: SiteDescription) -> list[tuple[str, str]]:
     for name in site.data:
         text = name
         if name == "*":
-            text = "a data set for any other name" if site.data[1:] else "one data set, used for every run"
+            text = (
+                "a data set for any other name"
+                if site.data[1:]
+                else "the site uses its own single data set for every run"
+            )
         if name in site.restricted:
             text += ", with some columns withheld"
         if name in site.budget_left:

@@ -294,8 +294,10 @@ def slowest_line(
         turn_s = {actor: seconds for actor, seconds in turn_s.items() if callees[actor].unanswered}
     line += _others_remark(account, slowest.actor, turn_s, name_of)
     if is_another_late:
-        calls = counted(callees[late].calls, "call")
-        line += f"; {name_of(late)} did not answer {callees[late].unanswered} of {calls} in time"
+        calls = counted(callees[late].calls, "request")
+        line += (
+            f"; {name_of(late)} did not answer {callees[late].unanswered} of {calls} before the round ended"
+        )
     return line
 
 

@@ -240,7 +240,7 @@ def test_each_site_that_cannot_take_part_is_counted_with_its_reason():
     fleet.end(ticket, "finished", "", 0.0)
     ended = run_view(fleet, from_mapping(Ticket, asdict(ticket)), 0.0)
     assert (ended.fleet, ended.caveats, ended.warnings) == (view.fleet, [], [])
-    assert progress_cells(ended)[2] == "sampled from 9 sites"
+    assert progress_cells(ended)[2] == "9 sites to choose from"
 
 
 def test_a_run_pauses_while_too_few_are_online_and_ends_only_if_too_few_can_ever_take_part():

@@ -224,7 +224,7 @@ def test_the_rules_that_all_sites_share_are_listed_once() -> None:
         "south  idle",
         "    max_seconds  a run may take up to 2.5 h",
         "common to all 2 sites:",
-        "    data         one data set, used for every run",
+        "    data         the site uses its own single data set for every run",
         "    approve      the owner must approve each run",
     ]
     with_stranger = device_table([*sites, DeviceView("west", "free")], details=True)

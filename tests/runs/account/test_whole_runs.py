@@ -98,7 +98,7 @@ def test_the_summary_names_the_planted_straggler_and_its_cause(architecture, fau
         (
             {"enough": 2},
             "client2 was the slowest client to answer in 2 of 2 rounds: 20 s training; "
-            "client3 did not answer 2 of 2 calls in time",
+            "client3 did not answer 2 of 2 requests before the round ended",
         ),
         ({"deadline_s": 35}, "client4 was the slowest client in 2 of 2 rounds: 35 s without an answer"),
     ],

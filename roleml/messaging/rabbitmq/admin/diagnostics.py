@@ -166,7 +166,9 @@ class _Examination:
         if missing is None:
             self._exchange = topology.CALL
             bound = self._try(lambda channel: channel.queue_bind(self._queue, topology.CALL, self._key))
-            yield self._permission(bound, f"receive calls through the exchange {topology.CALL}", "read")
+            yield self._permission(
+                bound, f"receive RoleML's messages (from the RabbitMQ exchange {topology.CALL})", "read"
+            )
         elif missing.reply_code == NOT_FOUND:
             what = f"create the exchange {topology.CALL}, which does not exist yet"
             yield self._permission(self._try(self._make_exchange), what, "configure")
