@@ -366,7 +366,7 @@ def test_a_cycle_that_ends_before_the_run_has_a_warning(caplog: pytest.LogCaptur
     model = LightningModel(module=mine.OneCycle, shape=[4], outputs=3, max_epochs=1)
     for has_ended in (False, True):
         model.train([points(8)] * 4)
-        assert ("OneCycleLR has ended" in caplog.text) == has_ended
+        assert ("OneCycleLR ended" in caplog.text) == has_ended
 
 
 def test_the_class_of_a_data_module_is_refused() -> None:
