@@ -46,7 +46,7 @@ def register(commands: Any) -> None:
         help="YAML or JSON file: the configuration of an actor, or a list of them under 'profiles'",
     )
     parser.add_argument(
-        "-c", "--common-config", metavar="FILE", help="file with keys that override those of every actor"
+        "-c", "--common-config", metavar="FILE", help="file with keys that override every actor's own"
     )
     add_arguments(parser)
     parser.add_argument(

@@ -13,7 +13,7 @@ from roleml.shared.usage import CommandError
 DESCRIPTION = """\
 Compare the tables of clients, as in 'roleml stats north.csv south.csv' or 'roleml stats all.csv --by clinic':
 counts, missing values, means, quantiles and histograms. The result is a table, a page that shows which client
-differs, and a JSON file. The options are those of federated.statistics in Python, and of the section
+differs, and a JSON file. The options are the same as for federated.statistics in Python, and in the section
 'statistics' in a study's file. 'roleml submit' runs that file on the clients' own machines."""
 
 

@@ -13,8 +13,8 @@ from roleml.shared.usage import CommandError
 
 DESCRIPTION = """\
 Train a model with simulated clients, as in 'roleml train photos --model my_app.CNN --clients 10'. For a first
-try: 'roleml train digits --model mlp'. The options are those of federated.train in Python, and of the section
-'federated' in a configuration."""
+try: 'roleml train digits --model mlp'. The options are the same as for federated.train in Python,
+and in the section 'federated' of a configuration."""
 
 
 def register(commands: Any) -> None:

@@ -60,7 +60,7 @@ class TrainKeywords(TypedDict, total=False):
     local_steps: Integer | None
     """the optimiser's steps in a round, instead of 'epochs'; a client resumes where it stopped."""
     loss: Any
-    """cross-entropy, nll, binary, mse, mae, huber, or your own; by default that of the task."""
+    """cross-entropy, nll, binary, mse, mae, huber, or your own; the default depends on the task."""
     optimizer: Any
     """sgd, adam, adamw, a class, or {type: sgd, options: {momentum: 0.9}}; by default sgd, and adamw for a
     pretrained model."""
@@ -116,7 +116,7 @@ class TrainKeywords(TypedDict, total=False):
     validate_every: Integer | None
     """the number of rounds between validations; the last round is always validated (default: 1)."""
     device: str | TorchDevice | None
-    """the torch device, such as cuda or auto; by default, a simulation uses that of your module."""
+    """the torch device, such as cuda or auto; by default, a simulation uses your module's device."""
     workers: Integer | Literal["auto"] | None
     """the number of processes that share the clients; 'auto' chooses it from the cores, the clients in a
     round, the memory and the GPUs (default: 1)."""
@@ -286,7 +286,7 @@ class StatisticsKeywords(TypedDict, total=False):
     extremes: bool | None
     """show the minimum and maximum of each simulated client."""
     updates: Any
-    """secure-sum, which hides each client's part of the sums."""
+    """secure-sum, which hides each client's contribution to the sums."""
     workers: Integer | Literal["auto"] | None
     """the number of processes that share the clients; 'auto' chooses it from the cores, the clients in a
     round, the memory and the GPUs (default: 1)."""

@@ -313,7 +313,7 @@ class _CoordinatorCheck:
         if coordinator.algorithm.partial is True:
             text = (
                 f"the server cannot measure {metric!r}: with the algorithm "
-                f"{coordinator.algorithm.spec['type']!r}, the clients keep a part of the model; use "
+                f"{coordinator.algorithm.spec['type']!r}, the clients keep part of the model; use "
                 f"'{CLIENTS}{metric}' and 'evaluate_every'"
             )
             self._error(self._coordinator, text, "metric")

@@ -488,7 +488,7 @@ def _check_study_fits(draft: Draft, *, is_requested: bool) -> None:
 
 def _reason_against_study(get_overview: Callable[[], Overview], draft: Draft) -> str:
     """Return the reason not to start a study that the user has not asked for, or "" if there is none."""
-    advice = "; --study finds those of all sites"
+    advice = "; add --study to collect the categories of all sites"
     if draft.from_python:
         advice = "; list all of them in 'types'"
     if has_noise(draft.options):

@@ -140,6 +140,6 @@ def notes(study: Mapping[str, Any]) -> Iterator[str]:
             who = counted(len(silent), "client")
         yield f"Only in the totals, and not compared: {who}."
     if len(silent) == 1:
-        yield f"The figures of {silent[0]} follow from the totals and those of the other clients."
+        yield f"The figures of {silent[0]} follow from the totals and the other clients' figures."
     if study["secure"]:
         yield "The totals were computed with secure aggregation."

@@ -203,7 +203,7 @@ def _require_same_code(folder: Path, version: str, code: Mapping[str, str]) -> N
     for path, digest in code.items():
         if not (folder / path).is_file() or _source_hash((folder / path).read_bytes()) != digest:
             raise CommandError(
-                f"{folder / path} is missing, or differs from that of the simulation; copy the folder of the "
+                f"{folder / path} is missing, or differs from the simulation's copy; copy the folder of the "
                 "application to this machine, and start the worker in it"
             )
 

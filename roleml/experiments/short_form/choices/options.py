@@ -156,7 +156,7 @@ class Training(DataOptions):
     loss: Annotated[
         Any,
         Option(
-            "cross-entropy, nll, binary, mse, mae, huber, or your own; by default that of the task",
+            "cross-entropy, nll, binary, mse, mae, huber, or your own; the default depends on the task",
             group=HelpGroup.MODEL,
             in_tests="used",
         ),
@@ -334,7 +334,7 @@ class Training(DataOptions):
     device: Annotated[
         str | None,
         Option(
-            "the torch device, such as cuda or auto; by default, a simulation uses that of your module",
+            "the torch device, such as cuda or auto; by default, a simulation uses your module's device",
             python_type="str | TorchDevice",
             group=HelpGroup.RUNNING,
             in_tests="used",
@@ -500,7 +500,7 @@ def _statistics_record() -> Record:
     shared = {name: field for name, field in TRAINING.fields.items() if field.option.for_statistics}
     descriptions = {
         "data": "a table, a folder or list with one for each client, or an object",
-        "updates": "secure-sum, which hides each client's part of the sums",
+        "updates": "secure-sum, which hides each client's contribution to the sums",
         "columns": "the columns to describe; by default all but texts and identifiers",
         "target": "the column by which 'alpha' divides the rows",
     }
