@@ -74,7 +74,7 @@ def test_a_host_that_nobody_could_reach_is_refused(host: str) -> None:
         ("broker up --host a --folder private", "has a private broker"),
         ("broker up --folder public", "add --host a"),
         ("broker up --systemd", "add --host"),
-        ("broker down --host b --folder public --delete", "that of a, not b"),
+        ("broker down --host b --folder public --delete", "is for a, not b"),
         ("hub init study --sites north --users alice", "roleml broker up --host NAME"),
         ("hub init study --sites north --users alice --broker public", "is not running; start it"),
     ],

@@ -60,7 +60,7 @@ def test_only_adapters_and_the_last_layer_are_sent_and_saved(capsys: Any) -> Non
 
 def test_the_language_example_shows_a_lower_loss_after_than_before(capsys: Any) -> None:
     said = simulate("config-language.yaml", "decoder", capsys)
-    before, after = map(float, re.findall(r"(?:before|result) +loss ([\d.]+)", said))
+    before, after = map(float, re.findall(r"(?:before +|result +test )loss ([\d.]+)", said))
     assert after < before - 0.5
     assert all("lora_" in name for name in load_file("run/model.safetensors"))
 

@@ -114,7 +114,7 @@ def test_a_run_with_very_many_clients_says_which_models_it_keeps(monkeypatch):
     monkeypatch.setattr(personal_models, "MOST_CLIENTS", 2)
     run = train("ditto", rounds=1)
     assert "only the first 2 of 3 clients" in " ".join(str(run).split())
-    with pytest.raises(ValueError, match="only those of east, north"):
+    with pytest.raises(ValueError, match="only for east, north"):
         run.for_client("west")
 
 
@@ -179,14 +179,14 @@ def test_the_name_of_an_inner_layer_leads_to_its_pattern():
 
 def test_the_lines_before_a_run_say_that_the_metric_chooses_among_personal_layers(capsys):
     train("fedbn", rounds=1)
-    assert "clients.accuracy chooses the model" in " ".join("".join(capsys.readouterr()).split())
+    assert "by the clients' validation accuracy" in " ".join("".join(capsys.readouterr()).split())
 
 
 def test_another_client_is_not_suggested_for_one_without_samples():
     first, _, third = CLIENTS.values()
     empty = (first[0][:0], first[1][:0])
     run = federated.train(network(), [first, empty, third], algorithm="ditto", rounds=1, quiet=True)
-    with pytest.raises(ValueError, match=r"only those of client1, client3$"):
+    with pytest.raises(ValueError, match=r"only for client1, client3$"):
         run.for_client("client2")
 
 

@@ -343,7 +343,7 @@ def test_lr_reaches_a_function_that_makes_an_estimator() -> None:
 def test_epsilon_says_that_it_does_not_cover_the_scales(capsys: Any) -> None:
     model = make_pipeline(StandardScaler(), SGDClassifier())
     federated.train(model, (X, Y), clients=2, rounds=1, epsilon=8)
-    assert "on its held-out data, and the data's scales" in capsys.readouterr().out
+    assert "held-out data, and the preprocessing statistics" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -176,12 +176,12 @@ def test_the_fallback_to_a_local_role_does_not_convert_hyphens(actors: Actors) -
     probe = Probe()
     actors.start("A", {"probe": probe, "my_shop": Shop()})
     assert probe.call("my_shop", "price-of", {"item": "a"}) == 1
-    with pytest.raises(CallerError, match=r"named 'my-shop'; did you mean 'my_shop'"):
+    with pytest.raises(CallerError, match=r"no role 'my-shop', .*; did you mean 'my_shop'"):
         probe.call("my-shop", "price-of", {"item": "a"})
 
 
 def test_a_string_with_a_slash_is_not_a_role_instance(probe: Probe) -> None:
-    with pytest.raises(CallerError, match=r"named 'S/shop'; .*RoleInstanceID\.of"):
+    with pytest.raises(CallerError, match=r"no role 'S/shop', .*RoleInstanceID\.of"):
         probe.call("S/shop", "echo")
 
 

@@ -131,7 +131,7 @@ def test_an_owner_sees_the_ranges_and_her_rule_for_columns_covers_them():
         return judge_run(settings, Assignment(1, "alice", "token"), submission)
 
     use = judged(VALID)
-    assert ("valid", "age [0, 120]; other values count as missing") in use.lines()
+    assert ("valid range", "age [0, 120]; other values count as missing") in use.lines()
     assert use.covers(judged(VALID))
     assert not use.covers(judged({"age": [0, 89]}))
     assert "forbids the column 'pay'" in judged({"pay": [0, 9]}, columns={"patients": Columns(never=["pay"])})

@@ -160,7 +160,7 @@ def test_a_copy_of_an_architecture_is_announced_like_the_original(name, capsys, 
     announced = []
     for architecture in (name, f"my_{name}.{original.__name__}"):
         federated.train("mlp", "digits", clients=4, rounds=1, architecture=architecture)
-        announced.append(re.search(r"^rounds +(.*)", capsys.readouterr().out, re.MULTILINE)[1])
+        announced.append(re.search(r"^method +(.*)", capsys.readouterr().out, re.MULTILINE)[1])
     assert announced[0] == announced[1]
 
 
