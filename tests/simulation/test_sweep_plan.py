@@ -153,7 +153,7 @@ def test_the_reason_of_a_failure_is_its_error_or_the_end_of_its_log(tmp_path: Pa
 def test_settings_are_not_chosen_on_test_data() -> None:
     refuse_test_metric(None)
     refuse_test_metric("val_loss")
-    with pytest.raises(CommandError, match="chosen by test_loss look better than they are; write val_loss"):
+    with pytest.raises(CommandError, match="selected by test_loss look better than they are; write val_loss"):
         refuse_test_metric("test_loss")
 
 
