@@ -385,8 +385,8 @@ class Preparation:
             study = replace(study, settings=study_settings(draft.options))
             number = _queue_first_run(client, study.submission())
             self._say(
-                f"training needs the sites' columns, categories and scales, so run {number} first studies "
-                "their data"
+                f"training needs the sites' columns, categories, means and variances, so run {number} first "
+                "studies their data"
             )
         to_continue = f"to continue, add --study {number}"
         to_reuse = f". To reuse this study next time, add --study {number}"

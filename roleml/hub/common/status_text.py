@@ -42,7 +42,7 @@ _LONGEST_CAUSE = 240
 _SITE_STATES = ("busy", "free", "paused", "offline", "invited")
 #: the purposes of the runs that precede a training run, by the end of their names
 _PRELIMINARY = {
-    "-schema": "collects the sites' columns, categories and scales before a training run",
+    "-schema": "collects the sites' columns, categories, means and variances before a training run",
     "-format": "asks the sites for the shape of their samples before a training run",
 }
 

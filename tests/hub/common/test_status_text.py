@@ -56,7 +56,7 @@ def test_the_table_of_runs_has_remarks_below_their_rows() -> None:
     assert run_table([replace(QUEUED, name="x-schema", reason="")]) == [
         "ID  SUBMITTER  NAME      STATE",
         "12  bob        x-schema  queued",
-        "    collects the sites' columns, categories and scales before a training run",
+        "    collects the sites' columns, categories, means and variances before a training run",
     ]
     assert run_table([]) == ["no runs; 'roleml submit FILE' queues one"]
 
