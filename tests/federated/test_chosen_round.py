@@ -109,7 +109,9 @@ def test_the_weights_are_those_of_a_run_that_stops_at_the_named_round(algorithm)
         assert_equal_weights(run, stopped)
         assert run.result["test_loss"] == stopped.result["loss"]
     if algorithm in ("ditto", Declared, Undeclared):
-        stopped = stopped_at(algorithm, named_round(run, "their personal models, from round"))
+        personal_round = named_round(run, "their personal models, from round")
+        assert f"from round {personal_round} (the last)" in " ".join(str(run).split())
+        stopped = stopped_at(algorithm, personal_round)
         assert_equal_clients(run, stopped)
     assert run.result["clients.test_loss"] == stopped.result["clients.test_loss"]
     assert {CaveatKind.LAYERS_OF_TWO_ROUNDS, CaveatKind.BEST_LAYERS_MISSING}.isdisjoint(kinds_of(run))

@@ -227,7 +227,10 @@ def test_a_lost_worker_ends_the_run_if_the_state_of_its_clients_is_lost_too(
     config: str, start: Start, double_url: str, tmp_path: Path
 ) -> None:
     start(DIES_AT="7")
-    reason = r"has left the broker; .* client\d keeps a model .* of its own, and the run has no checkpoints"
+    reason = (
+        r"has left the broker; .* client\d keeps a model or an optimiser state of its own, and the run has "
+        "no checkpoints"
+    )
     with pytest.raises(WorkerEndedError, match=reason):
         run(load(tmp_path, config).changed(remote_workers=1), broker=double_url)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from itertools import groupby
 
 import pytest
@@ -89,7 +88,8 @@ def test_the_summary_names_the_planted_straggler_and_its_cause(architecture, fau
     }[fault]
     devices = {"client3": {"seconds": {"train2": 1}} | planted, "client.*": {"seconds": {"train2": 5}}}
     outcome = simulate(architecture, clock="virtual", devices=devices)
-    assert re.search(f"straggler: client3 was the slowest (client )?in {line}", outcome.summary())
+    title = "slowest" if architecture == "gossip" else "slowest client"
+    assert f"straggler: client3 was the {title} in {line}" in outcome.summary()
 
 
 @pytest.mark.parametrize(
