@@ -21,7 +21,7 @@ from roleml.shared.units import counted, some_of
 #: the sites' warnings about their data, such as the notes on leaks, that stand below a result
 _MOST_OF_DATA = 10
 #: the words for a data set that a site offers under any name
-_FOR_ALL_RUNS = "its local data"
+_DEFAULT_DATA = "its local data"
 
 
 def summary_lines(run: Run) -> Iterator[Line]:
@@ -70,7 +70,7 @@ def data_set_lines(sites: Iterable[Site]) -> Iterator[Line]:
     for site in sites:
         asked = repr(site.asked_for)
         if site.data_sets is not None:
-            names = [_FOR_ALL_RUNS if name == ANY else repr(name) for name in site.data_sets]
+            names = [_DEFAULT_DATA if name == ANY else repr(name) for name in site.data_sets]
             text = f"used {' and '.join(names) or 'none of its data sets'}"
         elif site.failure:
             text = f"was asked for {asked}"
@@ -89,7 +89,7 @@ def _describe_data_sets(sites_by_name: Mapping[str, int]) -> str:
     texts = []
     for name, count in sorted(sites_by_name.items(), key=lambda item: -item[1]):
         sites = "each site" if len(sites_by_name) == 1 else f"each of at least {counted(count, 'site')}"
-        texts.append(f"{sites} used {_FOR_ALL_RUNS if name == ANY else repr(name)}")
+        texts.append(f"{sites} used {_DEFAULT_DATA if name == ANY else repr(name)}")
     return some_of(texts)
 
 

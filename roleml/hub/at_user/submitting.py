@@ -286,7 +286,7 @@ class Preparation:
         ]
         if not draft.options.get("drop_last"):
             effects.append(
-                "it merges a small last batch into the previous one; with drop_last=True, there is none"
+                "it merges a small last batch into the previous one; drop_last=True drops it instead"
             )
         self._say(
             f"note: the rule 'min_count' of {abbreviate_names(names)} can change a simulated result",
