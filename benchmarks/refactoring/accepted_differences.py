@@ -26,13 +26,7 @@ class Accepted:
 
 
 #: A new release empties this list.
-ACCEPTED: list[Accepted] = [
-    Accepted(
-        runs=["algorithm/fedbn"],
-        values=["model.safetensors/*", "own-models.npz/*", "result/clients.*", "result/round"],
-        test="tests/federated/test_chosen_round.py::test_the_weights_are_those_of_a_run_that_stops_at_the_named_round",
-    ),
-]
+ACCEPTED: list[Accepted] = []
 
 
 def report_unaccepted(

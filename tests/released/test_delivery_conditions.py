@@ -12,7 +12,6 @@ from roleml.hub.at_user.comparison import with_comparison
 from roleml.hub.at_user.delivered_model import DeliveredModel
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.common.delivery import Offer, OfferedFile
-from tests.released.releases import LAST_RELEASE
 
 #: the steps with which a site of that release judges a delivery
 JUDGE = """
@@ -41,5 +40,5 @@ def test_a_site_of_1_1_0_accepts_a_model_that_was_compared_without_it(package_of
     )
     assert compared.study.in_use_elements
     (tmp_path / "packed").write_bytes(compared.without_weights().pack())
-    environment = {**os.environ, "PYTHONPATH": package_of(LAST_RELEASE)}
+    environment = {**os.environ, "PYTHONPATH": package_of("5bfe1437")}
     assert subprocess.check_output([sys.executable, "-c", JUDGE], cwd=tmp_path, env=environment) == b"wear\n"

@@ -90,6 +90,8 @@ OPENED = [
     ("bb80bcb", "predictors answers caveats listing"),
     ("5bfe143", "growing slow lasso personal last"),
     ("5bfe143", "empty answers predictors caveats listing delivered"),
+    ("5f2fac4", "forecast detector layers own"),
+    ("5f2fac4", "predictors continued reports listing delivered"),
 ]
 OPENED_WITH_SECRETS = [
     ("5c1518a", "keys hub"),
@@ -97,6 +99,7 @@ OPENED_WITH_SECRETS = [
     ("8cd27e4", "records hub"),
     ("bb80bcb", "endpoint hub"),
     ("5bfe143", "audit_logs hub"),
+    ("5f2fac4", "audit_logs hub"),
 ]
 
 

@@ -149,15 +149,7 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("open runs", {"per_round": 2, "fleet": {"open": True, "draw_seed": -1}}),  # only the hub needs the key
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = {
-    "reread_streams",
-    "has_personal_model",
-    "channel_axis",
-    "valid",
-    "groups in npz files",
-    "windows",
-    "learning without labels",
-}
+UNRELEASED: set[str] = set()
 
 
 @pytest.fixture(autouse=True)
