@@ -15,7 +15,7 @@ from roleml.experiments.short_form.choices.option_errors import blaming_options
 from roleml.experiments.short_form.choices.options import STUDY, form_of
 from roleml.experiments.short_form.choices.plan_options import PlanOptions
 from roleml.experiments.short_form.looking.plan import is_pretrained_name, locate
-from roleml.library.data.tables.reader import IMAGE_SUFFIXES
+from roleml.library.data.tables.column_guesses import IMAGE_SUFFIXES
 from roleml.library.models.arrays import leaves
 from roleml.shared.extras import EXTRAS, install_command
 from roleml.shared.yaml_files import Marks

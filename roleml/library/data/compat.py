@@ -41,7 +41,7 @@ from roleml.library.data.in_python.item_sources import ItemSource
 from roleml.library.data.in_python.streams import UnreadStreamsError
 from roleml.library.data.splits.divisions import error_of_division
 from roleml.library.data.splits.parts import Parts
-from roleml.library.data.tables.reader import is_pandas_index
+from roleml.library.data.tables.column_guesses import is_pandas_index
 from roleml.library.data.tables.table_source import TableSource
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import IGNORED

@@ -18,7 +18,8 @@ from roleml.library.data.common.reader_tools import LEFT_OUT, Array
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import key_of, some
-from roleml.library.data.reader_choice import open_source, read_for_prediction
+from roleml.library.data.pieces import read_for_prediction
+from roleml.library.data.reader_choice import open_source
 from roleml.library.data.series.window_source import WindowSource
 from roleml.library.data.tables.far_values import column_scales
 from roleml.library.data.tables.formats import FORMATS, as_rows

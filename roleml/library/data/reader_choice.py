@@ -2,46 +2,24 @@
 
 from __future__ import annotations
 
-import inspect
-import os
-import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
-from roleml.core.actor import rng_state
 from roleml.library.data.array_options import apply_arrays, options_with_arrays
-from roleml.library.data.builtin.mnist import read_parts
 from roleml.library.data.common.empty_clients import find_empty_clients
-from roleml.library.data.common.folder_layout import PART_NAMES, PlacedFile, detect_splits, folders_in
-from roleml.library.data.common.held_out_clients import (
-    held_out_paths,
-    warning_for_names,
-    warning_for_tuple,
-    without_held_out,
-)
-from roleml.library.data.common.options import PARTS, DataOptions
-from roleml.library.data.common.reader_tools import Piece, extra
+from roleml.library.data.common.options import DataOptions
+from roleml.library.data.common.reader_tools import Piece
 from roleml.library.data.common.source import Source
-from roleml.library.data.common.strings import name_of, some
-from roleml.library.data.in_python.broken_files import note_broken_files
-from roleml.library.data.in_python.data_modules import loaders_of
-from roleml.library.data.in_python.dataset_items import is_array
 from roleml.library.data.in_python.datasets import ScanRules
 from roleml.library.data.in_python.keras_data import (
     KerasSamples,
-    has_keras_batches,
-    is_keras_dataset,
-    refuse_weights_and_several_inputs,
-    samples_of_batches,
     warnings_for_single_pass,
 )
-from roleml.library.data.in_python.npz_files import NpzPair, read_npz
 from roleml.library.data.in_python.object_reader import image_column, is_itemised, read_objects
 from roleml.library.data.in_python.streams import (
     UnreadStreamsError,
@@ -49,27 +27,17 @@ from roleml.library.data.in_python.streams import (
     is_stream,
     with_stored_streams,
 )
+from roleml.library.data.pieces import UNUSED_IMAGES, Found, find_pieces, is_empty_list
 from roleml.library.data.readers import READERS, reader_of
 from roleml.library.data.series.cutting import cut_windows
 from roleml.library.data.splits.holdout import drop_samples_without_group_or_time
 from roleml.library.data.splits.site_rules import refuse_column_rule
-from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
-from roleml.library.data.tables.reader import IMAGE_SUFFIXES, read_tables
+from roleml.library.data.tables.formats import as_cell, columns_of, is_frame
+from roleml.library.data.tables.reader import read_tables
 from roleml.library.floors import floors
-from roleml.library.models.conversations import is_list_of_messages
-from roleml.library.models.recognition import is_data_module, is_data_module_class
 from roleml.shared.errors import option_error
-from roleml.shared.importing import load_definition
-from roleml.shared.suggestions import did_you_mean, nearest
 
-#: the parts in a client's tuple, by its length
-_SPLITS_BY_TUPLE_LENGTH = {2: ("train", "test"), 3: ("train", "validation", "test")}
-_UNUSED_IMAGES = "the images beside the table are not used; if a column has their names, name it in 'files'"
 _TWO_TABLES = "for (train, test), write {'train': train, 'test': test}, and for two clients a list"
-
-_BUILT_IN = ("digits", "mnist")
-#: Many other files have these suffixes, so they only count as tables in a folder without other data.
-_UCI_SUFFIXES = (".data", ".dat")
 
 
 @explain_missing_worker()
@@ -102,45 +70,44 @@ def open_source(
         FileNotFoundError: a path does not exist.
         ValueError: the data cannot be read, or are ambiguous.
     """
-    held_out = [Piece(options.validation, part="validation"), Piece(options.test, part="test")]
-    roots = [Piece(source), *(each for each in held_out if not isinstance(each.content, int | float | None))]
-    excluded = set() if trains_on_held_out else held_out_paths(roots)
-    listed_paths = without_held_out(_listed_paths(source), excluded)
-    if listed_paths and len(listed_paths) < len(source):
-        source = [piece.content for piece in listed_paths]
-        roots[0] = Piece(source)
-    warnings: list[str] = []
-    if stopped is None:
-        if options.reader is not None:
-            roots = [piece for each in roots for piece in _read_with(options.reader, each)]
-        pieces = [piece for each in roots for piece in _expand(each, options, warnings)]
-        pieces = _without_held_out_files(pieces, excluded, options)
+    found = find_pieces(source, options, trains_on_held_out=trains_on_held_out, stopped=stopped)
+    with_arrays = options_with_arrays(found.pieces, options, is_folder=found.is_folder)
+    reading = replace(options, **dict.fromkeys(with_arrays, cast(Any, None)))
+    pieces = found.pieces
+    if loads_as_released:
+        rules = ScanRules(findings, counts_targets=False)
+        reading = replace(reading, loader_workers=0)
     else:
-        pieces = stopped.pieces
-        warnings += stopped.warnings
-    is_folder = options.reader is None and isinstance(source, str | os.PathLike) and os.path.isdir(source)
-    with_arrays = options_with_arrays(pieces, options, is_folder=is_folder)
-    given = options
-    options = replace(
-        options,
-        by=None if "by" in with_arrays else options.by,
-        group=None if "group" in with_arrays else options.group,
-    )
-    for_training = next((each.content for each in pieces if each.part in (None, "train")), None)
-    if not loads_as_released:
-        may_store_whole = not (in_steps or restarts_each_pass)
-        beginnings = {} if stopped is None else stopped.beginnings
+        rules = ScanRules(findings, restarts_each_pass=restarts_each_pass)
         pieces = with_stored_streams(
             pieces,
-            options,
+            reading,
             findings,
-            warnings,
-            may_store_whole=may_store_whole,
+            found.warnings,
+            may_store_whole=not (in_steps or restarts_each_pass),
             stops_at_streams=stops_at_streams,
             stops_if_slow=stops_if_slow,
             lengths=stream_lengths,
-            beginnings=beginnings if has_slow_stream else None,
+            beginnings=getattr(stopped, "beginnings", {}) if has_slow_stream else None,
         )
+    pieces, reading = _readable_pieces(pieces, reading, found.warnings)
+    samples = _read_pieces(pieces, reading, found, rules)
+    apply_arrays(samples, pieces, options, with_arrays)
+    drop_samples_without_group_or_time(samples, options)
+    if options.window:
+        samples = cut_windows(samples, options)
+    _record_clients(samples, found, pieces, options)
+    return samples
+
+
+def _readable_pieces(
+    pieces: list[Piece], options: DataOptions, warnings: list[str]
+) -> tuple[list[Piece], DataOptions]:
+    """Return the pieces and the options for a reader. A table and its labels `(x, y)` become one table.
+
+    Raises:
+        ValueError: the data are a stream of Hugging Face, or labels do not fit their table.
+    """
     warnings += warnings_for_single_pass(pieces, options)
     if any(hasattr(each.content, "column_names") and is_stream(each.content) for each in pieces):
         raise ValueError(
@@ -148,73 +115,69 @@ def open_source(
             "without streaming=True, or pass datasets.Dataset.from_list(list(stream.take(10_000))), or train "
             "on a list with a stream for each client"
         )
-    passed = pieces
     pieces = _without_empty_lists(pieces, options)
     first = pieces[0].content
-    if isinstance(first, tuple) and is_frame(first[0]):
-        if _may_be_two_parts(*first):
-            warnings.append(f"two tables with the same columns are read as inputs and targets; {_TWO_TABLES}")
-        options = replace(options, target=_target_names(*first))
-        pieces = [each._replace(content=_add_label_columns(options.target, *each.content)) for each in pieces]
+    if not (isinstance(first, tuple) and is_frame(first[0])):
+        return pieces, options
+    if _may_be_two_parts(*first):
+        warnings.append(f"two tables with the same columns are read as inputs and targets; {_TWO_TABLES}")
+    target = _target_names(*first)
+    joined = [each._replace(content=_add_label_columns(target, *each.content)) for each in pieces]
+    return joined, replace(options, target=target)
+
+
+def _read_pieces(pieces: Sequence[Piece], options: DataOptions, found: Found, rules: ScanRules) -> Source:
+    """Call the reader that fits the pieces.
+
+    Raises:
+        ValueError: the pieces need different readers, or their reader cannot honour an option or a rule.
+    """
     kinds = {_reader_name(piece.content, options) for piece in pieces}
     if len(kinds) > 1:
         raise ValueError(f"the data are a mix of {' and '.join(sorted(kinds))}; use one kind")
-    if kinds != {"tables"}:
+    (kind,) = kinds
+    if kind != "tables":
         for each in pieces:
             refuse_column_rule(each.content)
-    if options.raw and kinds != {"arrays"}:
-        raise option_error(
-            "raw", f"is for datasets, loaders and arrays, and the data are {kinds.pop()}; remove it"
-        )
-    rules = ScanRules(
-        findings, needs_classes=_needs_classes(pieces, options), restarts_each_pass=restarts_each_pass
-    )
-    if loads_as_released:
-        rules = ScanRules(findings, counts_targets=False)
-        options = replace(options, loader_workers=0)
-    batch_size = for_training.batch_size if isinstance(for_training, KerasSamples) else None
+    if options.raw and kind != "arrays":
+        raise option_error("raw", f"is for datasets, loaders and arrays, and the data are {kind}; remove it")
+    if rules.counts_targets:  # else a run of an earlier release continues, which has scanned all labels
+        rules = replace(rules, needs_classes=_needs_classes(pieces, options))
     readers: dict[str, Callable[..., Source]] = {
         "tables": read_tables,
-        "arrays": partial(read_objects, rules=rules, batch_size=batch_size),
+        "arrays": partial(read_objects, rules=rules, batch_size=_keras_batch_size(found.pieces)),
         **{reader.name: reader.read for reader in READERS},
     }
-    if kinds == {"image folders"}:
+    if kind == "image folders":
         from roleml.library.data.image_files.image_folders import read_folders  # needs Pillow
 
-        readers["image folders"] = partial(read_folders, held_out=excluded)
-    samples = readers[kinds.pop()](pieces, options)
-    apply_arrays(samples, pieces, given, with_arrays)
+        readers[kind] = partial(read_folders, held_out=found.held_out)
+    samples = readers[kind](pieces, options)
     has_work_for_workers = samples.noun == "images" or samples.reads_on_demand or samples.may_change
     if options.loader_workers and not has_work_for_workers:
         raise option_error(
             "loader_workers", "is for images, and for datasets and loaders with a length; remove it"
         )
-    drop_samples_without_group_or_time(samples, given)
-    if options.window:
-        samples = cut_windows(samples, given)
-    samples.warnings += [each for each in warnings if each != _UNUSED_IMAGES or not samples.files]
-    samples.held_out_warning = samples.held_out_warning or warning_for_names(listed_paths or pieces)
-    if _has_splits(source) and not any(map(_has_splits, source)):
-        samples.held_out_warning = warning_for_tuple(_SPLITS_BY_TUPLE_LENGTH[len(source)])
-    if samples.held_out_warning:
-        samples.warnings.append(samples.held_out_warning)
-    samples.empty_clients = find_empty_clients(source, passed, samples.owners)
-    # the clients of a reader are sorted by name, as real sites are
-    if isinstance(source, list | tuple) and not given.by and options.reader is None:
-        samples.clients = list(dict.fromkeys(each.client for each in passed if each.client))
     return samples
 
 
-def may_have_streams(source: Any, reader: Any) -> bool:
-    """Tell, without reading them, whether these data could give a client a stream."""
-    if reader is not None or is_stream(source) or is_data_module(source):
-        return True
-    if isinstance(source, Mapping | list | tuple):
-        entries = source.values() if isinstance(source, Mapping) else source
-        return any(may_have_streams(entry, None) for entry in islice(entries, len(PARTS)))
-    if isinstance(source, str):  # it may name an object
-        return source not in _BUILT_IN and not os.path.exists(source)
-    return callable(source)
+def _keras_batch_size(pieces: Sequence[Piece]) -> int | None:
+    """Return the size of the batches for training, if they come from Keras."""
+    for_training = next((each.content for each in pieces if each.part in (None, "train")), None)
+    return for_training.batch_size if isinstance(for_training, KerasSamples) else None
+
+
+def _record_clients(samples: Source, found: Found, pieces: Sequence[Piece], options: DataOptions) -> None:
+    """Add to `samples` what the form of the user's data tells: warnings, empty clients, and their order."""
+    samples.warnings += [each for each in found.warnings if each != UNUSED_IMAGES or not samples.files]
+    if found.is_tuple_of_splits or not samples.held_out_warning:
+        samples.held_out_warning = found.held_out_warning(pieces)
+    if samples.held_out_warning:
+        samples.warnings.append(samples.held_out_warning)
+    samples.empty_clients = find_empty_clients(found.source, found.pieces, samples.owners)
+    # the clients of a reader are sorted by name, as real sites are
+    if isinstance(found.source, list | tuple) and not options.by and options.reader is None:
+        samples.clients = list(dict.fromkeys(each.client for each in found.pieces if each.client))
 
 
 def divides_by_labels(options: DataOptions) -> bool:
@@ -230,98 +193,14 @@ def _needs_classes(pieces: Sequence[Piece], options: DataOptions) -> bool:
     return not knows_classes or holds_out or divides_by_labels(options) or floors().min_count > 1
 
 
-def _listed_paths(source: Any) -> list[Piece]:
-    """Return each path with its client if the data are a list or tuple of existing paths, and else none."""
-    if not isinstance(source, list | tuple) or not _are_existing_paths(source):
-        return []
-    return [Piece(Path(path), name) for name, path in zip(_client_names(source), source, strict=True)]
-
-
-def _without_held_out_files(
-    pieces: list[Piece], held_out: Collection[Path], options: DataOptions
-) -> list[Piece]:
-    """Take the `held_out` files out of the clients. A single one that remains is divided, like any file."""
-    kept = without_held_out(pieces, held_out)
-    clients = {piece.client for piece in kept if piece.part in (None, "train")}
-    if len(kept) < len(pieces) and len(clients) == 1 and options.by not in ("file", "folder"):
-        return [piece._replace(client=None) for piece in kept]
-    return kept
-
-
 def _without_empty_lists(pieces: list[Piece], options: DataOptions) -> list[Piece]:
     """Leave out the clients whose data are `[]`, which only the reader of arrays takes for no samples."""
-    kept = [each for each in pieces if not (each.client and _is_empty_list(each.content))]
+    kept = [each for each in pieces if not (each.client and is_empty_list(each.content))]
     if not kept or len(kept) == len(pieces):
         return pieces
     first = kept[0].content
     is_table_with_labels = isinstance(first, tuple) and is_frame(first[0])
     return kept if is_table_with_labels or _reader_name(first, options) != "arrays" else pieces
-
-
-def _has_splits(value: Any) -> bool:
-    """Return True for a tuple such as `(train, test)` that cannot be `(x, y)`."""
-    return _is_tuple_of_splits(value) and not _is_xy_pair(value)
-
-
-def _are_existing_paths(values: Sequence[Any]) -> bool:
-    return all(isinstance(path, str | os.PathLike) and os.path.exists(path) for path in values)
-
-
-def _read_with(reader: Any, piece: Piece) -> Iterator[Piece]:
-    """Call the user's `reader` with each path in `piece`, and yield the results with their client and split.
-
-    The paths may be in a list with one for each client, or in a mapping by the names of clients or splits.
-    """
-    content, client, part = piece
-    if isinstance(content, Mapping) and content:
-        for name, paths in content.items():
-            split = PART_NAMES.get(str(name).lower())
-            if split is None:
-                yield from _read_with(reader, Piece(paths, client or name_of(name), part))
-            else:
-                yield from _read_with(reader, Piece(paths, client, part or split))
-    elif isinstance(content, list | tuple) and content:
-        for name, path in zip(_client_names(content), content, strict=True):
-            yield from _read_with(reader, Piece(path, client or name, part))
-    elif isinstance(content, str | os.PathLike):
-        samples = _call_reader(reader, Path(content).expanduser().absolute())
-        if _has_splits(samples):
-            for split, each in zip(_SPLITS_BY_TUPLE_LENGTH[len(samples)], samples, strict=True):
-                yield Piece(each, client, part or split)
-        else:
-            yield Piece(samples, client, part)
-    else:
-        raise option_error(
-            "reader", f"needs paths, and the data have a {type(content).__name__}; pass paths, or remove it"
-        )
-
-
-def read_for_prediction(reader: Any, path: str | os.PathLike[str]) -> Any:
-    """Return the samples that a user's reader finds at a path. Raise ValueError if it splits them."""
-    first, *others = _read_with(reader, Piece(path))
-    if others:
-        raise option_error("reader", "returns several splits; call it yourself, and pass one of them")
-    return first.content
-
-
-def _call_reader(reader: Any, path: Path) -> Any:
-    """Return `reader(path)`. Its random numbers, as for `random_split`, are the same on each machine."""
-    if not path.exists():
-        raise FileNotFoundError(f"there is no folder or file {path}")
-    refuse_column_rule(path)
-    if not callable(reader):
-        raise option_error(
-            "reader", f"is a {type(reader).__name__} object; pass a class or function that takes a path"
-        )
-    with rng_state.seeded("reader"):
-        try:
-            samples = reader(str(path))
-        except Exception as error:
-            note_broken_files(error)
-            raise
-    if samples is None:
-        raise option_error("reader", "returned None; make it return a dataset, a loader or arrays")
-    return samples
 
 
 def _reader_name(content: Any, options: DataOptions) -> str:
@@ -337,182 +216,6 @@ def _reader_name(content: Any, options: DataOptions) -> str:
     if is_list_of_rows or (is_frame(content) and not image_column(content)):
         return "tables"
     return "arrays"
-
-
-def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator[Piece]:
-    """Expand the user's data recursively into single files, image folders and objects.
-
-    Each result has its client and split. For example, `{"train": "a.csv", "test": "b.csv"}` yields two
-    files, and a list yields one entry per client. Append to `warnings` if something is skipped.
-    """
-    content, client, part = piece
-    refuse_weights_and_several_inputs(content, options)
-    if isinstance(content, str | os.PathLike):
-        path = Path(content).expanduser().absolute()
-        if path.exists() and reader_of(path):
-            yield Piece(path, client, part)
-            return
-        loaded = _load_as_object(path, os.fspath(content))
-        if loaded is None:
-            files = _expand_folder(path, options, warnings) if path.is_dir() else [Piece(path)]
-            for each in files:
-                yield Piece(_load_if_image_parquet(each.content), client or each.client, part or each.part)
-            return
-        refuse_column_rule(path)
-        inner = [Piece(loaded, client, part)]
-    elif reader_of(content):
-        yield piece
-        return
-    elif is_data_module(content):
-        inner = _pieces_of_data_module(piece, options)
-    elif callable(content) and not hasattr(content, "__len__"):
-        _check_function(content, part)
-        if options.clients is None:
-            raise ValueError("the data are a function of the client's number; add 'clients'")
-        inner = [Piece(content(number), str(number), part) for number in range(options.clients)]
-    elif has_keras_batches(content):
-        inner = [Piece(samples_of_batches(content), client, part)]
-    elif is_stream(content):
-        yield piece
-        return
-    elif hasattr(type(content), "collect"):  # a LazyFrame of polars
-        inner = [Piece(content.collect(), client, part)]
-    elif isinstance(content, Mapping) and {"data", "target", "DESCR"} <= content.keys():  # of scikit-learn
-        inner = [Piece((content["data"], content["target"]), client, part)]
-    elif isinstance(content, Mapping) and _are_data_sources(content.values()):
-        parts = {name: PART_NAMES[str(name).lower()] for name in content if str(name).lower() in PART_NAMES}
-        inner = [Piece(content[name], client, part or split) for name, split in parts.items()]
-        inner = inner or [Piece(each, client or name_of(name), part) for name, each in content.items()]
-        others = content.keys() - parts.keys()
-        if parts and others:
-            warnings.append(f"ignored because these are not split names: {some(sorted(others))}")
-    elif isinstance(content, list | tuple) and _is_xy_pair(content):
-        yield piece if isinstance(content, NpzPair) else Piece(tuple(content), client, part)
-        return
-    elif client is not None and part is None and _is_tuple_of_splits(content):
-        inner = [
-            Piece(each, client, split)
-            for split, each in zip(_SPLITS_BY_TUPLE_LENGTH[len(content)], content, strict=True)
-        ]
-    elif isinstance(content, list | tuple) and content and _is_data_source(content[0], among_clients=True):
-        inner = [
-            Piece(each, client or name, part)
-            for name, each in zip(_client_names(content), content, strict=True)
-        ]
-    else:
-        if isinstance(content, tuple):
-            content = list(content)
-        yield Piece(content, client, part)
-        return
-    for each in inner:
-        yield from _expand(each, options, warnings)
-
-
-def _pieces_of_data_module(piece: Piece, options: DataOptions) -> list[Piece]:
-    """Return the loaders of a `LightningDataModule`, without those that `test` or `validation` replace."""
-    loaders = loaders_of(piece.content)
-    if piece.part is not None:
-        if piece.part not in loaders:
-            raise ValueError(f"{type(piece.content).__name__} has no loader for the split {piece.part!r}")
-        return [piece._replace(content=loaders[piece.part])]
-    for split in ("validation", "test"):
-        if not isinstance(getattr(options, split), int | float | None):
-            loaders.pop(split, None)
-    return [Piece(loader, piece.client, split) for split, loader in loaders.items()]
-
-
-def _client_names(sources: Sequence[Any]) -> list[str]:
-    """Return a distinct client name for each entry of a list of data: its file name, its folder, or its
-    index.
-    """
-    if _are_existing_paths(sources):
-        paths = [Path(os.path.abspath(path)) for path in sources]
-        stems = [path.name if path.is_dir() else Path(path.name.removesuffix(".gz")).stem for path in paths]
-        folders = [path.parent.name for path in paths]
-        for names in (stems, folders, list(map("/".join, zip(folders, stems, strict=True)))):
-            if len(set(names)) == len(names) and all(names):
-                return list(map(name_of, names))
-    return list(map(str, range(len(sources))))
-
-
-def _check_function(function: Any, part: str | None) -> None:
-    """Raise ValueError if a function passed as data cannot be called with just a client's number.
-
-    `part` is the option to name in the error, such as "test", or None for `data`.
-    """
-    if is_data_module_class(function):  # its first parameter is usually a folder or the batch size
-        raise option_error(
-            part or "data", f"is the class of a data module; pass an instance, such as {function.__name__}()"
-        )
-    try:
-        inspect.signature(function).bind(0)
-    except TypeError as error:
-        raise option_error(
-            part or "data",
-            f"is a function, so it gets a client's number and must return samples: "
-            f"{error}; set other arguments with functools.partial",
-        ) from None
-
-
-def _is_tuple_of_splits(value: Any) -> bool:
-    """Tell whether the data of a client are a tuple such as `(train_loader, test_loader)`."""
-    return (
-        isinstance(value, tuple)
-        and len(value) in _SPLITS_BY_TUPLE_LENGTH
-        and all(_is_data_source(entry) and not isinstance(entry, Mapping) for entry in value)
-    )
-
-
-def _is_xy_pair(value: list[Any] | tuple[Any, ...]) -> bool:
-    """Tell whether a value is `(x, y)`, and not one sample or the data of two clients."""
-    if len(value) != 2 or not all(
-        isinstance(entry, list | range) or (is_array(entry) and entry.shape) for entry in value
-    ):
-        return False
-    return isinstance(value, tuple) or (hasattr(value[0], "shape") and not is_frame(value[1]))
-
-
-def _is_empty_list(value: Any) -> bool:
-    return isinstance(value, list) and not value
-
-
-def _are_data_sources(values: Collection[Any]) -> bool:
-    """Return True if the values of a mapping are data of clients or parts, and not the columns of a table."""
-    filled = [each for each in values if not _is_empty_list(each)]
-    return bool(filled) and all(map(_is_data_source, filled))
-
-
-def _is_data_source(value: Any, *, among_clients: bool = False) -> bool:
-    """Guess whether a value is a whole collection of samples, such as a path, table, dataset or `(x, y)`.
-
-    A single sample, row or column gives False. A list only counts with `among_clients`, which says that
-    the value stands where one client's data are expected.
-    """
-    if isinstance(value, str):
-        suffix = re.fullmatch(r"\S+(\.\w+)", value)
-        return os.path.exists(value) or bool(suffix and suffix[1].lower() in FORMATS)
-    if isinstance(value, tuple | list):
-        if isinstance(value, list):
-            return among_clients
-        if _is_xy_pair(value):
-            return _length(value[0]) == len(value[1])
-        return _is_tuple_of_splits(value)
-    if isinstance(value, Mapping):
-        return not any(map(is_list_of_messages, value.values())) and all(
-            _is_data_source(entry, among_clients=True) or getattr(entry, "shape", ())
-            for entry in value.values()
-        )
-    if isinstance(value, os.PathLike) or reader_of(value) or is_stream(value) or is_keras_dataset(value):
-        return True
-    is_dataset = hasattr(value, "__len__") and not is_array(value) and not isinstance(value, range)
-    return is_frame(value) or is_dataset or is_data_module(value)
-
-
-def _length(x: Any) -> int:
-    """Return the number of rows of an array, sparse matrix or list."""
-    if hasattr(x, "shape"):
-        return int(x.shape[0])
-    return len(x)
 
 
 def _target_columns(y: Any) -> dict[str, Any]:
@@ -561,148 +264,3 @@ def _add_label_columns(names: list[str], x: Any, y: Any) -> Any:
     if hasattr(x, "assign"):  # this keeps the types of pandas
         return x.rename(columns=str).assign(**{name: list(values) for name, values in labels.items()})
     return {name: x[name] for name in columns_of(x)} | labels
-
-
-def _missing_data_hint(path: Path, name: str) -> str:
-    """Return the advice to append to a "no such file" error, such as "; did you mean 'digits'?".
-
-    `name` is the text that the user wrote, and `path` its absolute form. A single word may mean a
-    well-known dataset.
-    """
-    if path.parent.is_dir():
-        siblings = os.listdir(path.parent)
-    else:
-        siblings = []
-    if not re.fullmatch(r"[\w-]+", name):
-        return did_you_mean(path.name, siblings)
-    suggestion = nearest(name, _BUILT_IN, likeness=0.85) or nearest(name, siblings)
-    if suggestion:
-        return f"; did you mean {suggestion!r}?"
-    return (
-        ". RoleML downloads no data, and only 'digits' and 'mnist' are built in. Name a table, a folder of "
-        "images, or an object such as my_app.dataset, which may be a dataset of torchvision"
-    )
-
-
-def _load_as_object(path: Path, name: str) -> Any:
-    """Load a built-in dataset, a dotted import path, an `.npz` file, or a Hugging Face or IDX folder.
-
-    `name` is the text that the user wrote, and `path` its absolute form. Return None for other files and
-    folders, which the table and image readers handle. Raise FileNotFoundError if nothing has that name.
-    """
-    if not path.exists():
-        if name in _BUILT_IN:
-            from roleml.library.data.builtin.digits import DigitsDataset, MNIST5kDataset
-
-            if name == "digits":
-                return DigitsDataset.read()
-            x, y = MNIST5kDataset.read()
-            return x.reshape(-1, 1, 28, 28), y
-        missing = FileNotFoundError(f"there is no folder or file {path}{_missing_data_hint(path, name)}")
-        if not re.fullmatch(r"\w+(\.\w+)+", name) or suffix_of(path) in (*FORMATS, ".npz", ".zip", ".xls"):
-            raise missing
-        try:
-            return load_definition(name)
-        except ImportError as error:
-            if error.name is None or not f"{name}.".startswith(f"{error.name}."):
-                raise  # the module exists, and lacks what it imports
-            raise missing from error
-    if suffix_of(path) == ".npz":
-        return read_npz(path)
-    if (path / "dataset_dict.json").exists() or (
-        (path / "state.json").exists() and any(path.glob("*.arrow"))
-    ):
-        return extra("datasets", "datasets", path).load_from_disk(str(path))
-    return read_parts(path) or None
-
-
-def _load_if_image_parquet(path: Path) -> Any:
-    """Load a Parquet file with an image column as a Hugging Face dataset.
-
-    Return any other path unchanged.
-    """
-    if suffix_of(path) != ".parquet" or not path.is_file() or not has_images(path):
-        return path
-    refuse_column_rule(path)
-    return extra("datasets", "datasets", path).Dataset.from_parquet(str(path))
-
-
-def _files_and_stores(root: Path) -> tuple[list[Path], set[Path]]:
-    """Return the files below `root`, and those among them that one of the `READERS` recognises.
-
-    A recognised folder stands for all that it contains.
-    """
-    files: list[Path] = []
-    recognised: set[Path] = set()
-    stores: set[Path] = set()
-    for folder, names in folders_in(root):
-        if stores and not stores.isdisjoint(folder.parents):
-            continue
-        if reader_of(folder):
-            stores.add(folder)
-            files.append(folder)
-        else:
-            inner = [folder / name for name in names]
-            recognised.update(filter(reader_of, inner))
-            files += inner
-    return sorted(files, key=lambda file: file.parts), recognised | stores
-
-
-def _expand_folder(root: Path, options: DataOptions, warnings: list[str]) -> list[Piece]:
-    """Return the tables or recognised data below `root`, with the clients and splits that paths imply.
-
-    Return only `root` itself if it has images in class folders, or no tables. Append to `warnings` if
-    files are unused.
-    """
-    files, recognised = _files_and_stores(root)
-    images = [file for file in files if file.name.lower().endswith(IMAGE_SUFFIXES)]
-    readable = [
-        file
-        for file in files
-        if file.name.lower().removesuffix(".gz").endswith(tuple(FORMATS)) or file in recognised
-    ]
-    readable = [file for file in readable if file.stem.lower() not in ("readme", "license")]
-    tables = [
-        file for file in readable if suffix_of(file) not in (".txt", ".md", ".json") or file in recognised
-    ]
-    if 2 * len(images) >= len(readable) and images:
-        image_by_folder = {file.parent: file for file in images}
-        folders = detect_splits(
-            [PlacedFile(file, folder.relative_to(root).parts) for folder, file in image_by_folder.items()]
-        )
-        by_table = options.target or options.files or options.by not in (None, False, "folder")
-        by_table = by_table or (tables and (options.time_column or options.group not in (None, "folder")))
-        by_table = by_table or (any(file.stem == "metadata" for file in tables) and options.by is not False)
-        if not by_table and len({entry.names for entry in folders} - {()}) > 1:
-            if tables and options.by is None and not options.classes:
-                warnings.append(
-                    f"the folders of {root} are the classes, and {some(tables, 3)} is not used; if it has "
-                    "the labels, name their column in 'target'. Otherwise, list the 'classes'"
-                )
-            return [Piece(root)]
-        if tables and len(images) >= 10 * len(tables) and not options.columns:
-            warnings.append(_UNUSED_IMAGES)
-    else:
-        tables = tables or readable or [file for file in files if suffix_of(file) in _UCI_SUFFIXES]
-    if not tables:
-        return [Piece(root)]
-    stems = (re.sub(r"(-\d+-of-\d+.*)?\.\w+$", "", file.name.removesuffix(".gz")) for file in tables)
-    paths = [
-        PlacedFile(file, (*file.parent.relative_to(root).parts, stem))
-        for file, stem in zip(tables, stems, strict=True)
-    ]
-    placed_tables = detect_splits(paths)
-    unused = set(tables) - {entry.file for entry in placed_tables}
-    if unused:
-        warnings.append(f"ignored because these files belong to no split: {some(sorted(unused))}")
-    depth = None if options.by == "file" else 1
-    clients = ["/".join(entry.names[:depth]) or None for entry in placed_tables]
-    training = {
-        client for client, entry in zip(clients, placed_tables, strict=True) if entry.part in (None, "train")
-    }
-    if len(training) > 1 or options.by in ("file", "folder"):
-        return [
-            Piece(entry.file, client, entry.part)
-            for client, entry in zip(clients, placed_tables, strict=True)
-        ]
-    return [Piece(entry.file, None, entry.part) for entry in placed_tables]

@@ -33,7 +33,7 @@ from roleml.library.data.common.options import (
 )
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import Data, read, read_streams
-from roleml.library.data.reader_choice import may_have_streams
+from roleml.library.data.pieces import may_have_streams
 from roleml.library.data.series.options import SERIES_OPTIONS, check_schema, check_series_options
 from roleml.library.data.series_data import SeriesData
 from roleml.library.frameworks.specimens import Specimens

@@ -48,6 +48,12 @@ def key_of(name: object) -> str:
     )
 
 
+def without(names: Iterable[str], others: Iterable[str]) -> list[str]:
+    """Return the names that are not among the others. A table may have 100,000 of each."""
+    known = set(others)
+    return [name for name in names if name not in known]
+
+
 def some(names: Iterable[object], most: int = 8) -> str:
     """Join up to `most` names for a message, and count the rest, as in "a, b and 3 more"."""
     texts = [str(name) for name in names]

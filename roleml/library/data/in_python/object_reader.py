@@ -27,7 +27,8 @@ from roleml.library.data.in_python.stacking import (
     require_equal_shapes,
     stack_samples,
 )
-from roleml.library.data.tables.reader import TARGETS, read_tables
+from roleml.library.data.tables.column_guesses import TARGETS
+from roleml.library.data.tables.reader import read_tables
 from roleml.library.models.arrays import as_array
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean

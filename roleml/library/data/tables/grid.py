@@ -200,11 +200,14 @@ def _find_header(first_rows: Sequence[Row], options: ReadOptions) -> tuple[int |
 
     Both are guessed from the cells, unless the option `header` gives the line.
     """
-    if options.header is not None:
-        header_index = next((at for at, (line, _) in enumerate(first_rows) if line == options.header), None)
-        if header_index is None:
-            return None, 0
-        return header_index, header_index + 1
+    if options.header is None:
+        return _guess_header(first_rows, options)
+    header = next((at for at, (line, _) in enumerate(first_rows) if line == options.header), None)
+    return (None, 0) if header is None else (header, header + 1)
+
+
+def _guess_header(first_rows: Sequence[Row], options: ReadOptions) -> tuple[int | None, int]:
+    """Guess the result of `_find_header` from the cells."""
     rows = [{at: cell for at, cell in enumerate(row) if cell.lower() not in UNKNOWN} for _, row in first_rows]
     lower_rows = rows[len(rows) // 2 :][-20:]
     votes = Counter[int]()
