@@ -19,6 +19,10 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_typ
 
 from roleml.shared.errors import option_error
 
+#: "read": the run uses their values. "grouping": they only tell which rows belong together. "described": the
+#: option says how to read them, if the run does. "ignored": the run leaves them out.
+ColumnUse = Literal["read", "grouping", "described", "ignored"]
+
 
 class HelpGroup(enum.Enum):
     """The headings under which `--help` and the reference list the options, in this order."""
@@ -80,6 +84,8 @@ class Option:
     """The `value_types.Kind` that checks the value in a configuration, if the annotation cannot say it."""
     python_type: str | None = None
     """The source text of the type that Python calls may pass, if it is not the annotated type."""
+    names_columns: ColumnUse | None = None
+    """The use of the columns that the value, or its keys, name. A site's rules check these names."""
 
     @property
     def is_used_in_tests(self) -> bool:

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from roleml.core.advisories import advisory
 from roleml.experiments.short_form.looking.models import framework_for, trial_of
 from roleml.experiments.short_form.looking.plan import Plan
-from roleml.library.data.common.options import DataOptions, listed
+from roleml.library.data.common.options import DataOptions, column_options, listed
 from roleml.library.data.common.schema import Schema
-from roleml.library.data.common.strings import key_of, some
+from roleml.library.data.common.strings import key_of, some, without
 from roleml.library.data.data import Data
 from roleml.library.data.divided_data import outlier_warnings
 from roleml.library.data.in_python.item_sources import ItemSource
@@ -18,8 +18,8 @@ from roleml.library.data.tables.table_source import TableSource, table_behind
 from roleml.library.data.tables.valid_ranges import columns_with_invalid_scale
 from roleml.shared.errors import option_error
 
-#: the options that name columns. The readers themselves refuse a `group` or `time_column` that they lack.
-_COLUMN_OPTIONS = ("target", "by", "columns", "ignore", "types", "rename", "valid", "text", "files")
+#: Data other than tables may have these too, and their readers refuse one that they lack.
+_CHECKED_BY_READERS = ("group", "time_column")
 
 
 def input_warnings(plan: Plan, data: Data | None) -> list[str]:
@@ -136,7 +136,7 @@ def _require_unscaled_pixels(data: Data) -> None:
 def _unused_option_warnings(data: Data) -> Iterator[str]:
     """Yield a warning for each option that names columns, and that data other than a table do not use."""
     source = data.source
-    for option in _COLUMN_OPTIONS:
+    for option in without(column_options(), _CHECKED_BY_READERS):
         value = getattr(data.options, option)
         names = list(value) if isinstance(value, dict) else listed(value)
         if not names or option in source.field_options or (option == "by" and value in ("file", "folder")):

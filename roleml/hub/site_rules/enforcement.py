@@ -24,6 +24,7 @@ from roleml.hub.site_rules.proposal import (
 from roleml.hub.site_rules.readers_and_tests import NO_EXACT_SCORES, READER_SEES_ALL, is_model_test
 from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.data.common.options import column_options
 from roleml.library.floors import Floors
 from roleml.runs.config_reader import is_class, is_named, options_of
 from roleml.shared.collections.nested import mapping_at, value_at
@@ -94,7 +95,7 @@ def _column_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]
             return
         renamed = reading.get("rename") if isinstance(reading.get("rename"), Mapping) else {}
         original = {key_of(new): old for old, new in (renamed or {}).items() if isinstance(new, str)}
-        used_otherwise = set(columns_in({**reading, "group": None, "series": None})[0])
+        used_otherwise = set(columns_in({**reading, **dict.fromkeys(column_options("grouping"))})[0])
         for name in columns_in(reading)[0]:
             spellings = [name, original.get(key_of(name), name)]
             objection = _objection_to_column(spellings, rules, only_groups=name not in used_otherwise)

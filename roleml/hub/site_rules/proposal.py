@@ -14,6 +14,7 @@ from typing import Any
 from roleml.hub.common.site_use import SANDBOX, Use
 from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.data.common.options import columns_named
 from roleml.library.frameworks.scikit_learn.options import UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.runs.config_reader import (
@@ -28,8 +29,6 @@ from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import mapping_at, value_at
 from roleml.shared.units import counted
 
-#: the options of data that name columns
-_COLUMNS = ("target", "columns", "text", "files", "group", "series", "time_column", "by", "anomalies")
 DEFAULT_BATCH_SIZE = 32
 #: the first argument of the constructors `data` and `columns`, `table`, and `images`
 SOURCES = ("source", "file", "folder")
@@ -229,14 +228,12 @@ def reconstructs(reading: Mapping[str, Any]) -> bool:
 def columns_in(reading: Mapping[str, Any]) -> tuple[list[str], bool]:
     """Return the columns that the options of data name, and True if the run uses no others."""
     schema = reading.get("schema")
-    named = [
-        reading.get(option) for option in _COLUMNS if (option, reading.get(option)) != ("series", "file")
-    ]
-    named.append(list(mapping_at(reading, "valid")))
+    options = {**reading, "series": None} if reading.get("series") == "file" else reading
+    named = columns_named(options, "read", "grouping")
     inputs = [value_at(each, "name") for each in value_at(schema, "inputs") or ()]
     names = [
         str(name)
-        for given in (inputs, value_at(schema, "target"), *named)
+        for given in (inputs, value_at(schema, "target"), named)
         for name in _as_list(given)
         if name is not None and not isinstance(name, bool)
     ]

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
+import random
+from collections import ChainMap
 from typing import Any
 
 import numpy as np
@@ -60,6 +63,64 @@ def test_the_schema_is_that_of_all_rows_in_one_table(options: dict[str, Any]) ->
     for key in ("target_mean", "target_std"):
         assert found.pop(key) == pytest.approx(pooled.pop(key), rel=1e-6)
     assert found == pooled
+
+
+def log(seed: int) -> dict[str, Any]:
+    """Return the readings of three machines, with each kind of column that an option may set aside."""
+    draw = np.random.default_rng(seed)
+    hours = np.arange(90)
+    return {
+        "time": (np.datetime64("2026-01-01T00:00") + hours * np.timedelta64(1, "h")).astype(str).tolist(),
+        "cycle": hours + 0.5,
+        "line": [f"L{seed}{hour // 30}" for hour in hours],
+        "heat": draw.normal(60, 8, 90),
+        "load": draw.normal(20, 4, 90),
+        "mode": draw.choice(["eco", "boost"], 90).tolist(),
+        "odd": draw.integers(0, 2, 90),
+        "state": draw.choice(["fine", "worn"], 90).tolist(),
+    }
+
+
+#: A set of options has one entry of each list.
+CHOICES = [
+    [
+        {"target": "state"},
+        {"target": "state", "window": 3},
+        {"target": "load", "window": 3, "horizon": 2},
+        {"target": ["load", "heat"], "window": 3, "horizon": 2},
+        {"target": False, "reconstruct": True},
+        {"target": False, "reconstruct": True, "anomalies": "odd"},
+        {"target": False, "window": 3, "anomalies": "odd"},
+    ],
+    [{}, {"time_column": "time"}, {"time_column": "cycle"}],
+    [{}, {"group": "line"}, {"series": "line"}],
+    [
+        {},
+        {"ignore": ["mode"]},
+        {"ignore": ["time"]},
+        {"columns": ["mode", "heat"]},
+        {"columns": ["cycle", "line"]},
+    ],
+]
+
+
+def option_sets() -> list[Any]:
+    """Return all valid combinations in a fixed random order. The first 30 are not `long`."""
+    sets = [dict(ChainMap(*parts)) for parts in itertools.product(*CHOICES)]
+    sets = [each for each in sets if "window" in each or "series" not in each]
+    random.Random(0).shuffle(sets)
+    return [*sets[:30], *(pytest.param(each, marks=pytest.mark.long) for each in sets[30:])]
+
+
+@pytest.mark.parametrize("options", option_sets(), ids=str)
+def test_a_study_and_a_simulation_choose_the_same_inputs(options: dict[str, Any]) -> None:
+    own = [log(1), log(2)]
+    schemas = studied(own, **options), read(own, **options).schema.to_dict()
+    found, simulated = (
+        (each["task"], each["target"], each["shape"], [(at["name"], at["kind"]) for at in each["inputs"]])
+        for each in schemas
+    )
+    assert found == simulated
 
 
 def test_columns_that_not_all_devices_can_show_are_named_and_left_out() -> None:

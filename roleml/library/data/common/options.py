@@ -6,13 +6,14 @@ import math
 import re
 from collections.abc import Mapping, Set, Sized
 from dataclasses import dataclass, fields
+from functools import cache
 from numbers import Integral, Real
 from typing import Annotated, Any, Literal, get_args
 
 from roleml.core.builders.option_values import check_range
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
-from roleml.shared.options import HelpGroup, Option, declared_options
+from roleml.shared.options import ColumnUse, HelpGroup, Option, declared_options
 from roleml.shared.suggestions import did_you_mean
 
 Part = Literal["train", "validation", "test"]
@@ -51,6 +52,7 @@ class ReadOptions:
         Option(
             "the column or field to predict, or a list of them; false for none",
             group=HelpGroup.USUAL,
+            names_columns="read",
             for_statistics=True,
         ),
     ] = None
@@ -77,6 +79,7 @@ class ReadOptions:
             "the column, array or key of an .npz file that assigns each sample to a client, or 'folder' or "
             "'file'",
             group=HelpGroup.DIVIDING,
+            names_columns="read",
             on_sites=False,
             for_statistics=True,
         ),
@@ -103,6 +106,7 @@ class ReadOptions:
             "a column such as the patient, an array, or a key of an .npz file; samples with the same value "
             "stay in one split",
             group=HelpGroup.TESTING,
+            names_columns="grouping",
             in_tests="used",
             python_type="str | Sequence[Any] | Array",
         ),
@@ -112,6 +116,7 @@ class ReadOptions:
         Option(
             "a column of dates or numbers; the latest rows form the test set",
             group=HelpGroup.TESTING,
+            names_columns="read",
             in_tests="refused",
         ),
     ] = None
@@ -147,6 +152,7 @@ class ReadOptions:
         Option(
             "the column that names each row's series, or 'file'; each series is split in time",
             group=HelpGroup.SERIES,
+            names_columns="grouping",
             in_tests="used",
         ),
     ] = None
@@ -163,6 +169,7 @@ class ReadOptions:
         Option(
             "a column that marks known anomalies with 1; it is never an input, and the test reports the AUC",
             group=HelpGroup.SERIES,
+            names_columns="read",
             in_tests="used",
         ),
     ] = None
@@ -189,17 +196,20 @@ class ReadOptions:
         Option(
             "the columns or fields that the model gets; by default all others",
             group=HelpGroup.TABLES,
+            names_columns="read",
             for_statistics=True,
         ),
     ] = None
     ignore: Annotated[
-        list[str] | None, Option("columns to ignore", group=HelpGroup.TABLES, for_statistics=True)
+        list[str] | None,
+        Option("columns to ignore", group=HelpGroup.TABLES, names_columns="ignored", for_statistics=True),
     ] = None
     types: Annotated[
         dict[str, Any] | None,
         Option(
             "number, date, category or a list of categories, by column",
             group=HelpGroup.TABLES,
+            names_columns="described",
             for_statistics=True,
         ),
     ] = None
@@ -208,6 +218,7 @@ class ReadOptions:
         Option(
             "new names of columns and values, as in {Gender: Sex, Sex: {female: F}}",
             group=HelpGroup.TABLES,
+            names_columns="described",
             for_statistics=True,
         ),
     ] = None
@@ -216,12 +227,18 @@ class ReadOptions:
         Option(
             "the column with texts or messages; for a prompt with answers, also a list of columns",
             group=HelpGroup.TABLES,
+            names_columns="read",
             in_tests="used",
         ),
     ] = None
     files: Annotated[
         str | None,
-        Option("the column with the names of image files", group=HelpGroup.TABLES, in_tests="used"),
+        Option(
+            "the column with the names of image files",
+            group=HelpGroup.TABLES,
+            names_columns="read",
+            in_tests="used",
+        ),
     ] = None
     header: Annotated[
         int | None,
@@ -272,6 +289,7 @@ class ReadOptions:
             "the valid range by column, as in {temp: [-40, 125]}; other values are treated as missing. Its "
             "flag is --valid-ranges",
             group=HelpGroup.TABLES,
+            names_columns="read",
             for_statistics=True,
         ),
     ] = None
@@ -574,6 +592,25 @@ class DataOptions(BatchOptions, ReadOptions):
         """
         value = getattr(self, part)
         return float(value) if isinstance(value, int | float) else 0.0
+
+
+@cache
+def column_options(*uses: ColumnUse) -> tuple[str, ...]:
+    """Return the options that name columns for one of these uses, or for any use without arguments."""
+    wanted = uses or get_args(ColumnUse)
+    return tuple(each.name for each in declared_options(DataOptions) if each.option.names_columns in wanted)
+
+
+def columns_named(options: Mapping[str, Any], *uses: ColumnUse) -> list[Any]:
+    """Return the names in the `column_options` with these uses. A mapping has them as its keys."""
+    values = (options.get(name) for name in column_options(*uses))
+    return [name for value in values for name in (value if isinstance(value, Mapping) else listed(value))]
+
+
+def schema_columns(schema: Mapping[str, Any] | None) -> list[Any]:
+    """Return the names of the inputs and of the target in the option `schema`."""
+    schema = schema or {}
+    return [*(each["name"] for each in schema.get("inputs", ())), *listed(schema.get("target"))]
 
 
 def check_valid_ranges(ranges: object) -> None:

@@ -17,7 +17,7 @@ from urllib.parse import unquote
 
 import numpy as np
 
-from roleml.library.data.common.options import ReadOptions, listed
+from roleml.library.data.common.options import ReadOptions, columns_named, listed, schema_columns
 from roleml.library.data.common.progress import Progress
 from roleml.library.data.common.reader_tools import Array, SpooledArray, extra
 from roleml.library.data.common.strings import key_of, name_of, some
@@ -256,21 +256,13 @@ def with_index(table: Any, names: Iterable[Any], *, dates: bool = False) -> Any:
     return table
 
 
-def _columns_in_options(options: ReadOptions) -> list[Any]:
-    """Return the column names in options such as `target`, `by` and `columns`, and in the schema."""
-    schema = options.schema or {}
-    values = (options.target, options.by, options.group, options.time_column, options.columns, options.text)
-    further = (options.files, options.series, options.anomalies, schema.get("target"))
-    named = [name for each in (*values, *further) for name in listed(each)]
-    return [*named, *(each["name"] for each in schema.get("inputs", ()))]
-
-
 def _read_frame(table: Any, options: ReadOptions) -> Grid:
     """Return the names and cells of a dict of columns, or a table of pandas, polars, Arrow or
     Hugging Face.
     """
     needs_dates = options.target is not False or bool(options.window)  # for `leaks`, or to order a series
-    frame = with_index(table, _columns_in_options(options), dates=needs_dates)
+    named = columns_named(vars(options), "read", "grouping") + schema_columns(options.schema)
+    frame = with_index(table, named, dates=needs_dates)
     is_dict = isinstance(frame, Mapping)
     names = columns_of(frame)
     if is_dict:
@@ -378,9 +370,7 @@ def _is_table_for_model(first_line: str, options: ReadOptions) -> bool:
     """Return True if a trained model needs the columns of a text file, and not its lines."""
     if floors().active:  # a submitted run must not turn a line of text into the names of columns
         return False
-    schema = options.schema or {}
-    names = [*schema.get("target", ()), *(each["name"] for each in schema.get("inputs", ()))]
-    needed = set(map(key_of, names))
+    needed = set(map(key_of, schema_columns(options.schema)))
     if not needed - {"text"}:
         return False
     if "text" not in {*needed, *map(key_of, options.rename or {})}:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from roleml.library.data.common.options import ReadOptions, listed
+from roleml.library.data.common.options import ReadOptions, columns_named, schema_columns
 from roleml.library.data.common.reader_tools import Piece
 from roleml.library.data.common.strings import key_of
 from roleml.library.data.tables.formats import grid_of
@@ -38,7 +38,7 @@ def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
         )
     rules = site.columns_of(piece.content)
     if rules:
-        grouping = [name for name in (options.group, options.series) if name is not None]
+        grouping = columns_named(vars(options), "grouping")
         for name in grouping:
             _require_only_grouping(name, options, rules)
         grid = _select_columns(grid, _permitted_indices(grid.names, rules, grouping))
@@ -52,22 +52,8 @@ def _require_only_grouping(group: str, options: ReadOptions, rules: Sequence[Map
     group_only = {key_of(name) for rule in rules for name in rule.get("group_only", ())}
     if key_of(group) not in group_only:
         return
-    schema = options.schema or {}
-    renamed = options.rename or {}
-    named = [each["name"] for each in schema.get("inputs", ())]
-    named += [*(options.types or {}), *(options.valid or {}), *renamed]
-    named += [new for new in renamed.values() if not isinstance(new, Mapping)]
-    named += listed(schema.get("target"))
-    for value in (
-        options.target,
-        options.by,
-        options.time_column,
-        options.anomalies,
-        options.columns,
-        options.text,
-        options.files,
-    ):
-        named += listed(value)
+    named = columns_named(vars(options), "read", "described") + schema_columns(options.schema)
+    named += [new for new in (options.rename or {}).values() if not isinstance(new, Mapping)]
     if key_of(group) in map(key_of, named):
         option = "group" if group == options.group else "series"
         raise ValueError(
