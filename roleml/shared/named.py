@@ -177,7 +177,14 @@ def _content(value: Any) -> Iterator[bytes]:
 def _array_content(value: Any) -> Iterator[bytes]:
     """Yield the shape and about 1,000 rows of an array, in small blocks, since it may be a memory map."""
     is_tensor = hasattr(type(value), "detach")
-    array = value.detach() if is_tensor else value.__array__()
+    try:
+        array = value.detach() if is_tensor else value.__array__()
+    except TypeError:
+        if not hasattr(value, "column_names"):
+            raise
+        # an Arrow table whose columns have no common type, such as times and numbers
+        yield from _content({name: value[name] for name in value.column_names})
+        return
     shape = tuple(array.shape)
     rows = array[:: max(1, shape[0] // 1000)] if shape else array
     yield str(shape).encode()

@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
 import pytest
 import torch
 from sklearn.cluster import KMeans
@@ -25,6 +26,7 @@ from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.library.caveats import CaveatKind
+from roleml.shared.named import as_named
 from tests.manual import DOCS, write_named_blocks
 
 ROWS = 300
@@ -154,6 +156,39 @@ def test_evaluate_keeps_the_clients_of_the_training_apart(options: dict[str, Any
     alone = [loss_on(table) for table in tables.values()]
     assert loss_on(both) == pytest.approx(np.mean(alone), rel=1e-4)
     assert loss_on(both, clients=2) == pytest.approx(np.mean(alone), rel=1e-4)
+
+
+@pytest.mark.parametrize("labels", [{"target": "fault"}, {"target": False}])
+@pytest.mark.parametrize("arrays", [("group",), ("by",), ("by", "group")])
+def test_a_model_predicts_although_an_array_has_told_its_series_apart(arrays, labels, tables) -> None:
+    table = tables["north"].assign(fault=np.arange(ROWS) % 2)
+    values = {"by": np.arange(ROWS) // 150, "group": np.arange(ROWS) // 25}
+    run = federated.train(
+        "mlp", table, window=5, **{name: values[name] for name in arrays}, **labels, **SHORT
+    )
+    as_stored = json.loads((run.folder / "predictor.json").read_text())
+    assert not as_stored["options"].keys() & {"by", "group"}
+    as_stored["options"] |= dict.fromkeys(arrays, "<python>.array#0123456789abcdef")  # as 1.2.0 did
+    (run.folder / "predictor.json").write_text(json.dumps(as_stored))
+    models = [federated.load(run, reference=None if labels["target"] else table)]
+    models.append(run if labels["target"] else run.for_client("client1"))
+    for new in (table.head(40), table):
+        for model in models:
+            assert [answer["row"] for answer in model.predict(new)] == list(range(4, len(new)))
+
+
+def test_a_remaining_life_that_is_taken_for_classes_is_told_the_task() -> None:
+    engines = [pd.DataFrame({"wear": np.arange(n) / n, "life": np.arange(n)[::-1]}) for n in (150, 160, 170)]
+    with pytest.raises(ConfigError, match="write 'task: regression'"):
+        federated.train("mlp", engines, target="life", window=10, **SHORT)
+
+
+def test_an_arrow_table_with_times_trains_like_a_frame(tables: dict) -> None:
+    frame = tables["north"]
+    arrow, changed = (pa.Table.from_pandas(each) for each in (frame, frame.assign(load=frame["load"] + 1)))
+    ours, theirs = (federated.train("mlp", each, clients=2, **FORECAST) for each in (arrow, frame))
+    assert ours.result["test_mae"] == theirs.result["test_mae"]
+    assert as_named(arrow) == as_named(pa.Table.from_pandas(frame)) != as_named(changed)
 
 
 @pytest.mark.parametrize("window", [None, 4])

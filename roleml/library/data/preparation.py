@@ -15,6 +15,7 @@ from roleml.core.logs import warn_once
 from roleml.library.data.common.batch_transform import BatchTransform
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array
+from roleml.library.data.common.sample_values import is_array_of_values
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import key_of, some
@@ -177,9 +178,10 @@ class Preparation:
         if _is_matrix(samples):
             return self._as_table(samples), replace(options, series=None)
         trained = self.options
-        by = trained.by if isinstance(trained.by, str | bool) else None  # an array is of the training's rows
+        # an array describes only the training's rows
+        by = trained.by if isinstance(trained.by, str | bool) and not is_array_of_values(trained.by) else None
         if self.schema.window:
-            has_groups = isinstance(trained.group, str) and not trained.holds_out_clients
+            has_groups = not (is_array_of_values(trained.group) or trained.holds_out_clients)
             group = trained.group if has_groups else None
             options = replace(options, group=group, time_column=trained.time_column)
         return as_rows(samples), replace(options, by=by)

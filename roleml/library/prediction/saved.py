@@ -16,6 +16,7 @@ from typing import Any
 
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
 from roleml.library.data.common.options import NEW_DATA, OF_FILES, DataOptions
+from roleml.library.data.common.sample_values import is_array_of_values
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import read_configured
 from roleml.library.data.preparation import Preparation
@@ -130,7 +131,9 @@ def stored_data_options(given: Mapping[str, Any]) -> Config:
     if given.get("reconstruct") or given.get("anomalies"):
         options["reconstruct"] = True
         telling_apart.append("by")
-    options |= {key: given[key] for key in telling_apart if isinstance(given.get(key), str | bool)}
+    for key in telling_apart:
+        if isinstance(given.get(key), str | bool) and not is_array_of_values(given[key]):
+            options[key] = given[key]
     if given.get("window") and given.get("ignore") and not given.get("time_column"):
         options["ignore"] = given["ignore"]  # else a column of dates among these would order new rows
     if isinstance(options.get("transforms"), Mapping):

@@ -18,7 +18,7 @@ from roleml.library.data.common.schema import Schema
 from roleml.library.data.preparation import has_column
 from roleml.library.frameworks.stored_code import MissingCodeError
 from roleml.library.frameworks.table import ModelChoice
-from roleml.library.prediction.saved import model_element, predictor_of
+from roleml.library.prediction.saved import model_element, predictor_of, stored_data_options
 from roleml.library.scoring.tally import OF_NUMBERS, check_scores
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
@@ -53,7 +53,7 @@ def _with_clients_of_training(plan: Plan, stored: StoredModel) -> Plan:
     Only a model of windows or of reconstruction stores that column. Without it, windows would span clients,
     and their scales would be pooled.
     """
-    by = stored.description["options"].get("by")
+    by = stored_data_options(stored.description["options"]).get("by")
     if not isinstance(by, str) or "by" in plan.given or by == plan.assumed.get("group"):
         return plan
     divided = plan.assuming(by=by)

@@ -15,6 +15,7 @@ from roleml.shared.named import UNSAVED
 
 #: how Python, NumPy and pandas print a missing value
 _MISSING = ("None", "nan", "NaT", "<NA>")
+_PREFIX = f"{UNSAVED}array#"
 
 
 class SampleValues(str):
@@ -28,12 +29,17 @@ class SampleValues(str):
         """Convert a list, an array, a tensor or a Series. Raise ValueError if it has several dimensions."""
         names = value_names(option, values)
         digest = hashlib.sha256(json.dumps(names.tolist()).encode())
-        converted = SampleValues(f"{UNSAVED}array#{digest.hexdigest()[:16]}")
+        converted = SampleValues(f"{_PREFIX}{digest.hexdigest()[:16]}")
         converted.names = names
         return converted
 
     def __repr__(self) -> str:
         return "an array"
+
+
+def is_array_of_values(option_value: object) -> bool:
+    """Return True for `SampleValues`, and for the checksum that a run has stored in their place."""
+    return isinstance(option_value, str) and option_value.startswith(_PREFIX)
 
 
 def value_names(option: str, values: Any) -> Array:

@@ -75,7 +75,7 @@ def _sort(rows: TableSource, options: DataOptions) -> WindowSource:
     table = rows.table
     time_column = rows.column_named(options.time_column) or only_date_column(table, rows.target)
     series_column = rows.column_named(options.series)
-    group_column = rows.column_named(options.group) if isinstance(options.group, str) else None
+    group_column = rows.column_named(options.group)
     owners = np.full(len(rows.parts), None) if options.by is False else rows.owners
     files = np.arange(len(table.sizes), dtype=np.int32).repeat(table.sizes)
 

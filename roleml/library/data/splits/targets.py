@@ -267,6 +267,11 @@ class Targets:
         ValueError instead if the splits share no class, which suggests different spellings.
         """
         trained = np.unique(y[parts == 0])
+        quantity_advice = ""
+        if self._may_be_quantity:
+            quantity_advice = (
+                "if the labels are a quantity, such as a remaining life, write 'task: regression'"
+            )
         for at, part in enumerate(PARTS):
             present = np.unique(y[parts == at])
             unseen = np.setdiff1d(present, trained)
@@ -276,11 +281,20 @@ class Targets:
                 f"the split {part!r} of {name} has the classes {some(self.classes[at] for at in unseen)}"
             )
             if len(unseen) == len(present) and len(trained) > 1 and not self._listed_classes:
+                advice = quantity_advice or "use the same names in both, or name only the data for training"
                 raise ValueError(
                     f"{message}, but the training set has only {some(self.classes[at] for at in trained)}; "
-                    "use the same names in both, or name only the data for training"
+                    f"{advice}"
                 )
-            self._warn_of_classes(f"{message}, which the training set lacks")
+            warning = f"{message}, which the training set lacks"
+            self._warn_of_classes(f"{warning}; {quantity_advice}" if quantity_advice else warning)
+
+    @property
+    def _may_be_quantity(self) -> bool:
+        """True if the classes are more than two numbers, which neither the user nor the data have listed."""
+        labels = self._source.labels
+        are_numbers = labels is not None and labels.dtype != object
+        return are_numbers and len(self.classes) > 2 and not (self._listed_classes or self._source.classes)
 
     def _warn_of_classes(self, text: str) -> None:
         """Add a warning that tells which classes occur. Under `min_count`, only the site's owner gets it."""
