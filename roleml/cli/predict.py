@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import shutil
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from tempfile import SpooledTemporaryFile
 from typing import IO, TYPE_CHECKING, Any
@@ -48,6 +48,12 @@ def register(commands: Any) -> None:
     add("--client", metavar="NAME", help="use this simulated client's local model, as with fedbn or ditto")
     add("--proba", action="store_true", help="add a column with the probability of each class")
     add("--id", metavar="COLUMN", help="column of the tables to print instead of the number of the row")
+    add(
+        "--latest",
+        type=int,
+        metavar="N",
+        help="answer only for the latest N rows of each series, and read only the end of a log",
+    )
     add(
         "--reference",
         metavar="DATA",
@@ -98,8 +104,12 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
         if arguments.proba and not predictor.classes:
             raise CommandError("--proba needs a run with classes")
         classes = predictor.classes if arguments.proba else ()
+        samples = [predictor._with_latest(source, arguments.latest) for source in arguments.sources]
         if predictor.answers_by_row:
-            write_rows(file, _series_lines(predictor, arguments.sources, classes, arguments.id))
+            write_rows(
+                file,
+                _series_lines(predictor, zip(arguments.sources, samples, strict=True), classes, arguments.id),
+            )
         else:
             write_rows(file, [["file", arguments.id or "row", "prediction", *classes]])
             write_rows(file, _lines(predictor, arguments.sources, arguments.proba, arguments.id))
@@ -142,7 +152,7 @@ def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | 
         else:
             blocks = predictor.score_blocks(images or source)
             found = (pair for scores in blocks for pair in zip(predictor.decide(scores), scores, strict=True))
-        ids = predictor.cells(source, column) if column else None
+        ids = None if images else _row_names(predictor, Path(source), column)
         for at, (prediction, row) in enumerate(found):
             place = [images[at], 1] if images else [source, at + 1 if ids is None else ids[at]]
             shares = [f"{each:.6g}" for each in row.ravel()] if proba else []
@@ -153,27 +163,41 @@ def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | 
             ]
 
 
+def _row_names(predictor: Predictor, path: Path, column: str | None) -> Sequence[object] | None:
+    """Return the cell or the number of each row that gets a prediction, or None to count the predictions."""
+    from roleml.library.prediction.row_names import numbers_of_good_rows
+
+    if column:
+        return predictor.cells(path, column)
+    rows = numbers_of_good_rows(path, predictor._reading_options()) if path.is_file() else None
+    return None if rows is None else [row + 1 for row in rows]
+
+
 def _series_lines(
-    predictor: Predictor, sources: list[str], classes: Sequence[Any], column: str | None
+    predictor: Predictor, sources: Iterable[tuple[str, Any]], classes: Sequence[Any], column: str | None
 ) -> Iterator[list[Any]]:
-    """Yield the heading and the answers of a model of windows or of reconstruction. Rows count from 1."""
+    """Yield the heading and the answers of a model of windows or of reconstruction. Rows count from 1.
+
+    `sources` has each path with the samples that the predictor gets for it.
+    """
+    from roleml.library.prediction.row_names import cells_by_row
+
     assert predictor.preparation is not None
     schema = predictor.preparation.schema
     has_heading = False
-    for source in sources:
+    for source, samples in sources:
         if column and not Path(source).is_file():
             raise CommandError(f"--id names a column, but {source} is not the file of a table")
-        ids = predictor.cells(source, column) if column else None
-        for answers, scores in predictor.answer_blocks(source):
+        ids: dict[int, str] = {}
+        for answers, scores in predictor.answer_blocks(samples):
+            rows = [answer["row"] for answer in answers]
+            if column and not ids.keys() >= set(rows):
+                ids = cells_by_row(Path(source), predictor._reading_options(), column, min(rows))
             for at, answer in enumerate(answers):
-                cells = {"file": source, **answer}
-                cells["row"] = answer["row"] + 1 if ids is None else ids[answer["row"]]
+                cells = {"file": source, **answer, "row": ids[rows[at]] if column else rows[at] + 1}
                 if schema.horizon and len(schema.target) > 1 and scores is not None:
                     del cells["prediction"]
-                    cells |= {
-                        f"prediction {name}": each
-                        for name, each in zip(schema.target, scores[at].T.tolist(), strict=True)
-                    }
+                    cells |= zip(_forecast_headings(schema.target), scores[at].T.tolist(), strict=True)
                 if not has_heading:
                     yield ["file", column or "row", *list(cells)[2:], *classes]
                     has_heading = True
@@ -181,6 +205,15 @@ def _series_lines(
                     [f"{each:.6g}" for each in scores[at].ravel()] if classes and scores is not None else []
                 )
                 yield [*map(_as_cell, cells.values()), *shares]
+    if not has_heading:  # the latest rows end no window
+        results = _forecast_headings(schema.target) if schema.horizon else ["prediction"]
+        if schema.reconstructs:
+            results = ["score", "threshold", "anomaly"]
+        yield ["file", column or "row", "series", "time", *results, *classes]
+
+
+def _forecast_headings(targets: Sequence[str]) -> list[str]:
+    return [f"prediction {name}" for name in targets] if len(targets) > 1 else ["prediction"]
 
 
 def _as_cell(value: Any) -> Any:

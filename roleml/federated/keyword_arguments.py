@@ -178,6 +178,11 @@ class TrainKeywords(TypedDict, total=False):
     """the number of rows between the starts of two windows; by default 1."""
     series: str | None
     """the column that names each row's series, or 'file'; each series is split in time."""
+    resample: str | Number | None
+    """the step of a regular grid for each series, such as 15min or 1h; a number if the times are
+    numbers."""
+    latest: Integer | None
+    """the number of latest readings of each series that are used; 0 for all."""
     reconstruct: bool | None
     """learn to reconstruct a table's rows or windows; the default with 'target: false'."""
     anomalies: str | None
@@ -208,6 +213,8 @@ class TrainKeywords(TypedDict, total=False):
     """day-first or month-first, for dates such as 01/02/2024."""
     encoding: str | None
     """the encoding of text files, such as cp1251."""
+    bad_lines: str | None
+    """skip leaves out the torn lines of a text table; by default, they are an error."""
     missing: Sequence[Any] | Array | None
     """additional markers of a missing value, such as -999."""
     valid: Mapping[str, Any] | None
@@ -319,6 +326,8 @@ class StatisticsKeywords(TypedDict, total=False):
     """day-first or month-first, for dates such as 01/02/2024."""
     encoding: str | None
     """the encoding of text files, such as cp1251."""
+    bad_lines: str | None
+    """skip leaves out the torn lines of a text table; by default, they are an error."""
     missing: Sequence[Any] | Array | None
     """additional markers of a missing value, such as -999."""
     valid: Mapping[str, Any] | None

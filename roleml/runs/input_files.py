@@ -18,6 +18,7 @@ DATA_CHECKSUM = "data_checksum"
 _PATH_ARGUMENTS = {"source", "file", "folder"}
 #: The checksum reads this much. Further data count only with their names and sizes.
 _MOST_BYTES = 64_000_000
+_BLOCK_BYTES = 1 << 20
 
 
 def data_checksum(config: Any) -> str | None:
@@ -30,9 +31,9 @@ def data_checksum(config: Any) -> str | None:
             digest.update(os.fsencode(f"{file.relative_to(path)} {file.stat().st_size}\n"))
             if bytes_left and os.access(file, os.R_OK):  # otherwise, the dataset reports the error
                 with file.open("rb") as opened:
-                    content = opened.read(bytes_left)
-                    digest.update(content)
-                bytes_left -= len(content)
+                    while content := opened.read(min(bytes_left, _BLOCK_BYTES)):
+                        digest.update(content)
+                        bytes_left -= len(content)
             has_files = True
     if has_files:
         return digest.hexdigest()[:8]

@@ -5,6 +5,7 @@ They are two further elements of each site's trainer, so all rules of a site app
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +18,7 @@ from roleml.hub.common.submission import Study, Submission, name_of_weights
 from roleml.library.data.common.options import OF_FILES
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.strings import key_of, some
+from roleml.library.data.common.time_steps import canonical_step
 from roleml.library.frameworks.stored_code import MissingCodeError
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.prediction.model_in_use import EARLIER_CODE, ModelInUse
@@ -26,7 +28,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.named import UNSAVED
 
 #: the stored options of data that describe today's files and batches, and not a model's preprocessing
-_OF_THE_RUN = {*OF_FILES, "batch_size", "anomaly_quantile", "by"} - {"rename", "missing", "valid"}
+_OF_THE_RUN = {*OF_FILES, "batch_size", "anomaly_quantile", "by", "latest"} - {"rename", "missing", "valid"}
 #: the keys of a schema that describe the labels
 _OF_LABELS = ("task", "classes", "target")
 
@@ -70,12 +72,17 @@ def may_know_test_set(earlier: Study, study: Study) -> bool:
     """Return True if the model of an `earlier` run may have trained on the test set of a later one.
 
     That is ruled out if both have separate test data, or if both split by time and the cut does not recede.
+    It may recede if the later run takes more of the `latest` readings, or counts other steps.
     """
     before = _site_reading(earlier, "dataset")
     now = _site_reading(study, "dataset")
     test = now.get("test", 0.2)
     if isinstance(test, str):
         return test == before.get("source")
+    if now.get("latest", math.inf) > before.get("latest", math.inf):
+        return True
+    if canonical_step(now.get("resample")) != canonical_step(before.get("resample")):
+        return True
     shares = [before.get("test", 0.2), before.get("validation", 0.1)]
     held_out = sum(share for share in shares if isinstance(share, int | float))
     return not (_is_split_by_time(before) and _is_split_by_time(now) and test <= held_out)
@@ -116,6 +123,9 @@ def _other_task(study: Study, in_use: DeliveredModel) -> str:
         return f"that model predicts {some(old.target) or 'other labels'}"
     if old.task != new.task:
         return f"that model has learnt {old.task}, not {new.task}"
+    if old.resample != new.resample:
+        steps = [f"'resample: {each.resample}'" if each.resample else "no 'resample'" for each in (old, new)]
+        return f"that model has {steps[0]}, and the new one has {steps[1]}"
     if old.horizon != new.horizon:
         return f"that model has the horizon {old.horizon}, not {new.horizon}"
     if old.task == "multilabel" and old.classes != new.classes:
@@ -189,6 +199,8 @@ def _reading_of_model(description: Mapping[str, Any], reading: Mapping[str, Any]
     replaced = {*own, *stored_data_options(reading)} - _OF_THE_RUN
     if own.get("window") != reading.get("window"):
         replaced.add("stride")
+    if not own.get("window"):
+        replaced.add("latest")  # it needs windows, so this model's reading has all rows
     ordering = {"group", "time_column"}  # without windows, these only split the rows
     replaced = replaced | ordering if own.get("window") else replaced - ordering
     options = {name: value for name, value in reading.items() if name not in replaced}

@@ -13,7 +13,7 @@ from roleml.experiments.short_form.choices.options import FEDERATED
 from roleml.experiments.short_form.compiling.description import Description
 from roleml.hub.at_user.object_source import OBJECTS_MODULE
 from roleml.hub.site_rules.proposal import PEER, readings_in, reconstructs
-from roleml.library.data.common.options import REBATCHED_PARTS
+from roleml.library.data.common.options import LOG_OPTIONS, REBATCHED_PARTS
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.optimizers import BASE_LR, takes_named_parameters
 from roleml.library.rounds.schedules import is_on_demand
@@ -68,6 +68,7 @@ def needed_features(
         "has_personal_model": sampled is not None and _declares_personal_model(sampled.method.algorithm),
         "answers and messages": any(map(_reads_conversations, readings_in(roles))),
         "windows": any(options.get("window") for options in readings_in(roles)),
+        **{name: any(name in options for options in readings_in(roles)) for name in LOG_OPTIONS},
         "learning without labels": any(map(_learns_without_labels, roles)),
         "nesterov": _sets_nesterov_of_fedavgm(config),
         "weights": has_weights,

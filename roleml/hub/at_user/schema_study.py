@@ -13,6 +13,7 @@ from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.common.options import DIVISION, listed
 from roleml.library.data.common.schema import Input, Schema
 from roleml.library.data.common.strings import key_of, name_of, some
+from roleml.library.data.common.time_steps import canonical_step
 from roleml.library.data.series.schemas import series_schema
 from roleml.library.data.tables.outliers import has_inflated_deviation, outlier_warning
 from roleml.library.data.tables.valid_ranges import range_of
@@ -98,7 +99,11 @@ def with_series_options(schema: Schema, options: Options) -> Schema:
     if not window and not reconstructs:
         return schema
     return series_schema(
-        schema, window=window, horizon=options.get("horizon") or 0, reconstructs=reconstructs
+        schema,
+        window=window,
+        horizon=options.get("horizon") or 0,
+        reconstructs=reconstructs,
+        resample=canonical_step(options.get("resample")),
     )
 
 

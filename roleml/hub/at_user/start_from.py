@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.hub.common.checksums import CHANGED_SITES
 from roleml.library.caveats import CaveatKind
+from roleml.library.data.common.options import LOG_OPTIONS
 from roleml.runs.folder import RUN
 from roleml.runs.notes import RunNotes
 from roleml.runs.options import OPTIONS
@@ -30,7 +31,8 @@ def earlier_checksums(start: Path, options: Mapping[str, Any]) -> dict[str, str]
         return None
     details = Run.read(folder).details
     earlier = details.get(OPTIONS) or {}
-    compared = [*_DIVIDING, *_CUTTING, *filter(options.get, _LABELLING)]
+    inherited_unless_set = [*filter(options.get, _LABELLING), *(options.keys() & LOG_OPTIONS)]
+    compared = [*_DIVIDING, *_CUTTING, *inherited_unless_set]
     divides_alike = all(earlier.get(name) == options.get(name) for name in compared)
     kinds = [caveat.kind for caveat in RunNotes.read(folder).caveats]
     has_seen_other_parts = CHANGED_SITES in details or CaveatKind.MAY_TEST_ON_TRAINED_ROWS in kinds

@@ -26,6 +26,12 @@ _PROTECTIONS = {
         "categorical values"
     ),
 }
+#: the meanings of `Use.log_options`, given their values
+_LOG_OPTIONS = {
+    "resample": "averaged in steps of {}",
+    "latest": "only the latest {} of each series",
+    "bad_lines": "torn lines are skipped",
+}
 #: the meanings of the library's roles whose names say little
 _ROLES = {
     "epoch": "standard trainer",
@@ -80,6 +86,8 @@ class Use:
     valid_ranges: list[str] = field(default_factory=list)
     #: false under the site's rule of that name
     verify_keys: bool = True
+    #: the options that choose and join the rows of a log, such as "latest: 40000"
+    log_options: list[str] = field(default_factory=list)
 
     @property
     def only_delivers(self) -> bool:
@@ -106,6 +114,7 @@ class Use:
             and other.data.keys() <= self.data.keys()
             and (self.columns is None or (other.columns is not None and {*other.columns} <= {*self.columns}))
             and {*other.valid_ranges} <= {*self.valid_ranges}
+            and (not other.data or {*other.log_options} == {*self.log_options})
             and promised <= {*other.protection}
             and other.signed <= self.signed
             and other.delivers in ("", self.delivers)
@@ -173,6 +182,7 @@ class Use:
             ("reader", self.reader),
             ("columns", columns),
             ("valid range", ranges and f"{ranges}; other values count as missing"),
+            ("rows", "; ".join(map(_explain_log_option, self.log_options))),
             ("protection", protection or "none"),
             ("aggregation", smallest_sum),
             (
@@ -181,3 +191,8 @@ class Use:
             ),
             ("epsilon", epsilon),
         ]
+
+
+def _explain_log_option(stored: str) -> str:
+    name, _, value = stored.partition(": ")
+    return f"{_LOG_OPTIONS[name].format(value)} ({name})" if name in _LOG_OPTIONS else stored

@@ -14,7 +14,7 @@ from typing import Any
 from roleml.hub.common.site_use import SANDBOX, Use
 from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
-from roleml.library.data.common.options import columns_named
+from roleml.library.data.common.options import columns_named, log_options_in_use
 from roleml.library.frameworks.scikit_learn.options import UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.runs.config_reader import (
@@ -123,6 +123,7 @@ class Proposal:
             data=data_at(self.own, settings.data),
             columns=self._used_columns(),
             valid_ranges=self._describe_valid_ranges(),
+            log_options=self._describe_log_options(),
             protection=protection,
             epsilon=epsilon,
             signed=self.signed,
@@ -143,6 +144,11 @@ class Proposal:
         """Return a phrase such as "temp [-40, 125]" for each range in the option `valid`."""
         ranges = [each for reading in readings_in(self.own) for each in mapping_at(reading, "valid").items()]
         return list(dict.fromkeys(f"{name} {json.dumps(ends, default=str)}" for name, ends in ranges))
+
+    def _describe_log_options(self) -> list[str]:
+        """Return a phrase such as "latest: 40000" for each of the `LOG_OPTIONS` that a reading has."""
+        options = [each for reading in readings_in(self.own) for each in log_options_in_use(reading).items()]
+        return list(dict.fromkeys(f"{name}: {value}" for name, value in options))
 
     def _describe_rows_per_round(self) -> str:
         """Say on how many of the site's rows an update rests, or return "" if the run has no trainer."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
@@ -45,6 +47,12 @@ def options_with_arrays(pieces: Sequence[Piece], options: DataOptions, *, is_fol
             raise option_error(option, "would choose among a site's samples, and a site divides its own data")
         names.append(option)
     return names
+
+
+def without_arrays(options: DataOptions, names: Sequence[str]) -> DataOptions:
+    """Return the options for a reader, given those with arrays. An array needs all rows, not the latest."""
+    unset: dict[str, Any] = dict.fromkeys([*names, "latest"] if names else [])
+    return replace(options, **unset)
 
 
 def _hides_order(content: object) -> bool:

@@ -163,7 +163,7 @@ class Data:
         if client is not None and self.clients:
             self.require_division()
             require_client(self.parts, client)
-        indices = self.parts.indices(part, client)
+        indices = self._assigned_indices(part, client)
         if floors().least_rows == 1:
             return indices
         if self.source.raw and self.targets.has_value_columns:
@@ -175,6 +175,10 @@ class Data:
         if part == "all":
             return apply_min_count(indices, part, classes, indices)
         return apply_min_count(indices, part, classes, self.parts.indices("train", client))
+
+    def _assigned_indices(self, part: str, client: int | str | None) -> Array:
+        """Return the result of `indices` before a site's rules."""
+        return self.parts.indices(part, client)
 
     def size(self, part: str = "train", client: int | str | None = None) -> int:
         """Return the number of samples in the split `part`, of one client or, by default, of all clients."""

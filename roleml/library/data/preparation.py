@@ -7,7 +7,8 @@ import os
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
+from functools import partial
+from typing import Any, cast
 
 import numpy as np
 
@@ -21,6 +22,8 @@ from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import key_of, some
 from roleml.library.data.pieces import read_for_prediction
 from roleml.library.data.reader_choice import open_source
+from roleml.library.data.series.new_rows import LatestRows, read_new_windows
+from roleml.library.data.series.usual_steps import UsualSteps
 from roleml.library.data.series.window_source import WindowSource
 from roleml.library.data.tables.far_values import column_scales
 from roleml.library.data.tables.formats import FORMATS, as_rows
@@ -46,6 +49,8 @@ class Preparation:
     styles: Mapping[str, Style] = field(default_factory=dict)
     #: the name of the training's `reader` in a stored run. It is never imported
     stored_reader: str = ""
+    #: the steps between the rows of the training's series. Sites do not send theirs.
+    usual_steps: UsualSteps | None = None
 
     def apply_reader(self, samples: Any) -> Any:
         """Return the result of the training's `reader` for a path, and any other samples as they are.
@@ -98,7 +103,7 @@ class Preparation:
                 self.checked_encoder(windows), _slices(np.flatnonzero(windows.parts != LEFT_OUT), size)
             )
             return
-        options = self._options_for_new_samples()
+        options = self.options_for_new_samples()
         transform = BatchTransform(self.schema, "test", options)
         if isinstance(samples, Iterator):
             samples = list(samples)
@@ -160,23 +165,24 @@ class Preparation:
             warn_once(logger, warning)
         return take
 
-    def _options_for_new_samples(self) -> DataOptions:
+    def options_for_new_samples(self) -> DataOptions:
         """Return the options that read all rows, without labels, clients and splits."""
         schema = {**self.schema.to_dict(), "styles": self.styles}
         options = replace(
             self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
         )
-        return replace(options, group=None, time_column=None, reader=None, anomalies=None)
+        return replace(options, group=None, time_column=None, reader=None, anomalies=None, latest=None)
 
     def series_reading(self, samples: Any) -> tuple[Any, DataOptions]:
         """Return new rows for a model of windows or of reconstruction, and the options that read them.
 
-        A bare array has no columns for series and times, so it is one series in its given order.
+        A bare array has no columns for series and times, so it is one series in its given order. With
+        `resample`, its rows are the steps.
         """
         samples = self.apply_reader(list(samples) if isinstance(samples, Iterator) else samples)
-        options = replace(self._options_for_new_samples(), horizon=None, stride=None)
+        options = replace(self.options_for_new_samples(), horizon=None, stride=None)
         if _is_matrix(samples):
-            return self._as_table(samples), replace(options, series=None)
+            return self._as_table(samples), replace(options, series=None, resample=None)
         trained = self.options
         # an array describes only the training's rows
         by = trained.by if isinstance(trained.by, str | bool) and not is_array_of_values(trained.by) else None
@@ -192,14 +198,25 @@ class Preparation:
         Raises:
             ValueError: the samples are not a table, lack a column, or have no whole window.
         """
+        count = 0
+        if isinstance(samples, LatestRows):
+            samples, count = samples.samples, samples.count
         samples, options = self.series_reading(samples)
+        if not self.schema.window:
+            return self._read_rows(samples, options)
+        read = cast(Callable[[DataOptions], WindowSource], partial(self._read_rows, samples))
+        return read_new_windows(read, options, count, self.usual_steps)
+
+    def _read_rows(self, samples: Any, options: DataOptions) -> TableSource:
+        """Read a table for a model of windows or of reconstruction. Raise ValueError if it does not fit."""
+        open_rows = partial(open_source, samples, for_prediction=True, loads_as_released=True)
         try:
-            source = open_source(samples, options, loads_as_released=True)
+            source = open_rows(options)
         except ValueError:
             if not options.by:
                 raise
             # the rows of one client need no column that names it
-            source = open_source(samples, replace(options, by=None), loads_as_released=True)
+            source = open_rows(replace(options, by=None))
             if has_column(source, options.by):  # windows would span clients
                 raise
         if not isinstance(source, TableSource) or source.noun not in ("rows", "windows"):
@@ -207,8 +224,6 @@ class Preparation:
         error = source.inputs_error("the table")
         if error:
             raise ValueError(error)
-        if isinstance(source, WindowSource) and source.has_unanswered_end():
-            warn_once(logger, "the latest rows of a series follow a gap, and are too few for a prediction")
         return source
 
     def _as_table(self, samples: Any) -> Any:

@@ -6,11 +6,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import numpy as np
 
-from roleml.library.data.array_options import apply_arrays, options_with_arrays
+from roleml.library.data.array_options import apply_arrays, options_with_arrays, without_arrays
 from roleml.library.data.common.empty_clients import find_empty_clients
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import Piece
@@ -46,6 +46,7 @@ def open_source(
     options: DataOptions,
     *,
     trains_on_held_out: bool = False,
+    for_prediction: bool = False,
     loads_as_released: bool = False,
     restarts_each_pass: bool = False,
     in_steps: bool = False,
@@ -64,7 +65,7 @@ def open_source(
     A training `in_steps` does not look for the end of a stream. For `stops_at_streams`, `stops_if_slow` and
     `stream_lengths`, see `with_stored_streams`.
     A reading that has `stopped` does not call the user's functions again. If it `has_slow_stream`, the
-    streams keep the items that it has taken.
+    streams keep the items that it has taken. For `for_prediction`, see `cut_windows`.
 
     Raises:
         FileNotFoundError: a path does not exist.
@@ -72,7 +73,7 @@ def open_source(
     """
     found = find_pieces(source, options, trains_on_held_out=trains_on_held_out, stopped=stopped)
     with_arrays = options_with_arrays(found.pieces, options, is_folder=found.is_folder)
-    reading = replace(options, **dict.fromkeys(with_arrays, cast(Any, None)))
+    reading = without_arrays(options, with_arrays)
     pieces = found.pieces
     if loads_as_released:
         rules = ScanRules(findings, counts_targets=False)
@@ -95,7 +96,7 @@ def open_source(
     apply_arrays(samples, pieces, options, with_arrays)
     drop_samples_without_group_or_time(samples, options)
     if options.window:
-        samples = cut_windows(samples, options)
+        samples = cut_windows(samples, options, for_prediction=for_prediction)
     _record_clients(samples, found, pieces, options)
     return samples
 
@@ -139,6 +140,8 @@ def _read_pieces(pieces: Sequence[Piece], options: DataOptions, found: Found, ru
     if kind != "tables":
         for each in pieces:
             refuse_column_rule(each.content)
+        if options.skips_bad_lines:
+            raise option_error("bad_lines", f"is for tables, and the data are {kind}; remove it")
     if options.raw and kind != "arrays":
         raise option_error("raw", f"is for datasets, loaders and arrays, and the data are {kind}; remove it")
     if rules.counts_targets:  # else a run of an earlier release continues, which has scanned all labels

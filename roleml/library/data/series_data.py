@@ -12,12 +12,13 @@ import numpy as np
 
 from roleml.library.data.batching.batches import Share
 from roleml.library.data.common.batch_transform import BatchTransform
-from roleml.library.data.common.options import DataOptions
+from roleml.library.data.common.options import PARTS, DataOptions
 from roleml.library.data.common.rare_values import Take
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Input, Schema
 from roleml.library.data.common.source import Source
 from roleml.library.data.divided_data import Data
+from roleml.library.data.preparation import Preparation
 from roleml.library.data.series.cutting import require_table
 from roleml.library.data.series.division import divide_windows
 from roleml.library.data.series.forecasts import Forecasts
@@ -29,7 +30,10 @@ from roleml.library.data.series.reconstruction import (
     without_rare_marks,
 )
 from roleml.library.data.series.schemas import series_schema
-from roleml.library.data.series.window_source import WindowSource
+from roleml.library.data.series.timeline import spans
+from roleml.library.data.series.usual_steps import UsualSteps
+from roleml.library.data.series.window_source import WindowSource, places_in_files
+from roleml.library.data.splits.holdout import group_keys
 from roleml.library.data.splits.parts import Parts
 from roleml.library.data.splits.sample_hashes import checksum
 from roleml.library.data.splits.site_rules import counted_indices
@@ -114,6 +118,22 @@ class SeriesData(Data):
             return divide_windows(self.source, self.targets, options)
         return super()._parts_for(options)
 
+    def _assigned_indices(self, part: str, client: int | str | None) -> Array:
+        indices = super()._assigned_indices(part, client)
+        invented = self.source.has_invented_target if isinstance(self.source, WindowSource) else None
+        if part == "all" and invented is not None:  # an evaluation tests these samples
+            return np.asarray(indices[~invented[indices]])
+        return indices
+
+    @cached_property
+    def usual_steps(self) -> UsualSteps | None:
+        """The steps between the rows of the series, if these have times and are not resampled."""
+        return UsualSteps.of_source(self.source) if isinstance(self.source, WindowSource) else None
+
+    @property
+    def preparation(self) -> Preparation:
+        return replace(super().preparation, usual_steps=self.usual_steps)
+
     def _infer_schema(self) -> Schema:
         options = self.options
         return series_schema(
@@ -121,6 +141,7 @@ class SeriesData(Data):
             window=options.window or 0,
             horizon=options.horizon or 0,
             reconstructs=options.reconstructs,
+            resample=options.resample,
         )
 
     def _make_share(self, part: str, client: int | str | None) -> Share:
@@ -172,6 +193,25 @@ class SeriesData(Data):
         if source.times is not None:
             digest.update(source.times[first].tobytes())
         return {"checksum": digest.hexdigest()[:16], "rows": len(source.order)}
+
+    def times_of_split(self, part: str) -> dict[str, list[float]]:
+        """Return the first and the last time of a split's rows in each series, by a hash of its name.
+
+        Without a time column, these are the numbers of the rows in their files.
+        """
+        source = self.source
+        assert isinstance(source, WindowSource)
+        positions = np.flatnonzero(source.row_parts == PARTS.index(part))
+        if not len(positions):
+            return {}
+        times = places_in_files(source, positions)[1] if source.times is None else source.times[positions]
+        series = list(spans(source.series[positions]))
+        names = source.series_names(positions[[span.start for span in series]])
+        found: dict[str, list[float]] = {}
+        for key, span in zip(group_keys(names).tolist(), series, strict=True):
+            ends = [*found.get(f"{key:x}", ()), float(times[span.start]), float(times[span.stop - 1])]
+            found[f"{key:x}"] = [min(ends), max(ends)]
+        return found
 
     # The clients' own scales
 

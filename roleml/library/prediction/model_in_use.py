@@ -12,10 +12,11 @@ import numpy as np
 from roleml.library.data.batching.batches import Batches, Share
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.series.reconstruction import anomaly_scores
-from roleml.library.data.series.window_source import WindowSource
+from roleml.library.data.series.window_source import sample_keys
 from roleml.library.data.series_data import SeriesShare
 from roleml.library.data.splits.holdout import NO_GROUP
 from roleml.library.data.splits.targets import positions
+from roleml.library.data.tables.table_source import TableSource
 from roleml.library.floors import floors
 from roleml.library.models.arrays import as_array
 from roleml.library.models.sent_weights import path_of_sent
@@ -98,11 +99,11 @@ def _are_normal(share: Share) -> Array:
 
 
 def _last_rows(share: Share) -> Array:
-    """Return the number of each sample in its source. A window has the number of its last row."""
+    """Return a number for each sample that is the same in each reading. A window has its last row's."""
     source = share.sample_source
     if source.is_streamed:
         raise ValueError("the model in use has other preprocessing, and a stream cannot be read in two ways")
-    return np.asarray(source.order[share.indices] if isinstance(source, WindowSource) else share.indices)
+    return sample_keys(source, share.indices) if isinstance(source, TableSource) else share.indices
 
 
 def _with_enough_left_out(kept: Array, samples: int) -> Array:

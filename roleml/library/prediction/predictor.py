@@ -16,22 +16,21 @@ import numpy as np
 from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Schema
-from roleml.library.data.common.strings import key_of, some
 from roleml.library.data.data import read
 from roleml.library.data.in_python.data_modules import samples_to_predict
 from roleml.library.data.in_python.dataset_items import new_batches
 from roleml.library.data.preparation import Preparation
+from roleml.library.data.series.new_rows import with_latest
 from roleml.library.data.series.reconstruction import anomaly_scores
 from roleml.library.data.series_data import SeriesData
-from roleml.library.data.tables.formats import as_cell, grid_of
 from roleml.library.models.arrays import as_array, as_labels
 from roleml.library.models.turns import keep_on_device
 from roleml.library.prediction.calibration import OWN, Calibration, has_scores
 from roleml.library.prediction.client_weights import WHERE_SITES_KEEP_MODELS
+from roleml.library.prediction.row_names import cells_by_row, numbers_of_good_rows
 from roleml.library.prediction.sample_order import follows_order_of_samples
 from roleml.library.prediction.series import NewSeries
 from roleml.library.trees.forest import Forest
-from roleml.shared.suggestions import did_you_mean
 
 #: the limits for a block of samples that is prepared at once
 _BLOCK_BATCHES, _BLOCK_NUMBERS = 64, 2_000_000
@@ -97,7 +96,7 @@ class Predictor:
     def _predicts_one_class(self) -> bool:
         return bool(getattr(self._model, "predicts_one_class", False))
 
-    def predict(self, samples: Any) -> list[Any]:
+    def predict(self, samples: Any, *, latest: int | None = None) -> list[Any]:
         """Return the classes, or the numbers, for new rows, image files, arrays or texts.
 
         If the outputs of a torch module are neither, return those of each sample, with lists for tensors.
@@ -106,7 +105,11 @@ class Predictor:
         A model of windows returns a dict for each row that ends a whole window, sorted by series and time.
         It has the `row` from 0, its `series` and `time`, and the `prediction`. A model of reconstruction has
         a `score`, a `threshold` and the flag `anomaly` instead of the prediction.
+
+        With `latest`, a model of windows answers only for so many of the latest rows of each series, or steps
+        of `resample`, and reads only the end of a log. A row that ends no window gets no answer.
         """
+        samples = self._with_latest(samples, latest)
         if self.answers_by_row:
             return [answer for answers, _ in self.answer_blocks(samples) for answer in answers]
         if self.gives_answers:
@@ -119,19 +122,29 @@ class Predictor:
             ]
         return [each for scores in self.score_blocks(samples) for each in self.decide(scores)]
 
-    def predict_proba(self, samples: Any) -> Array:
+    def predict_proba(self, samples: Any, *, latest: int | None = None) -> Array:
         """Return an array with a row for each sample, and the probability of each of the `classes`.
+
+        For `latest`, see `predict`.
 
         Raises:
             TypeError: the model predicts numbers or texts.
         """
         if not self.classes:
             raise TypeError("this run has no classes; use 'predict'")
-        return self.scores(samples)
+        return self.scores(self._with_latest(samples, latest))
 
-    def scores(self, samples: Any) -> Array:
+    def scores(self, samples: Any, *, latest: int | None = None) -> Array:
         """Return the probabilities of the classes, the predicted numbers, or the anomaly scores."""
-        return np.concatenate(list(self.score_blocks(samples)))
+        blocks = list(self.score_blocks(self._with_latest(samples, latest)))
+        if blocks:
+            return np.concatenate(blocks)
+        schema = self._preparation().schema  # the latest rows end no window
+        return np.empty(0 if schema.reconstructs else (0, *(schema.target_shape or [schema.outputs])))
+
+    def _with_latest(self, samples: Any, latest: int | None) -> Any:
+        has_windows = self.preparation is not None and bool(self.preparation.schema.window)
+        return with_latest(samples, latest, has_windows=has_windows)
 
     def score_blocks(self, samples: Any) -> Iterator[Array]:
         """Yield the result of `scores` in blocks, so that the memory does not grow with the samples."""
@@ -204,7 +217,7 @@ class Predictor:
         if not preparation.schema.reconstructs:
             raise TypeError("this run was trained with labels, so it needs no reference; remove that")
         rows, options = preparation.series_reading(reference)
-        options = replace(options, schema=preparation.schema.to_dict(), by=None, validation=0.3, clients=None)
+        options = replace(options, by=None, validation=0.3, clients=None)
         if options.group is not None and options.series is None:  # a device may have a single group
             options = replace(options, group=None, series=options.group)
         data = read(rows, **vars(options))
@@ -278,21 +291,23 @@ class Predictor:
     def cells(self, file: str | os.PathLike[str], column: str) -> list[str]:
         """Return a column of a table as it is written, with a cell for each row that gets a prediction.
 
+        If the model `answers_by_row`, each row has a cell, at the place that an answer names as its `row`.
+
         Raises:
             ValueError: the table lacks the column.
         """
-        options: ReadOptions
+        options = self._reading_options()
+        cells = cells_by_row(Path(file), options, column)
+        rows = None if self.answers_by_row else numbers_of_good_rows(Path(file), options)
+        return list(cells.values()) if rows is None else [cells[row] for row in rows]
+
+    def _reading_options(self) -> ReadOptions:
+        """Return the options that find the header and the bad lines of a new table."""
         if self.preparation is None:
-            options = ReadOptions(**{**self._model.reading, "target": self._model.problem.target})
-        else:
-            options = replace(self.preparation.options, schema=self.preparation.schema.to_dict())
-        grid = grid_of(Path(file), options)
-        places = {key_of(name): at for at, name in enumerate(grid.names)}
-        if key_of(column) not in places:
-            hint = did_you_mean(column, grid.names) or f"; it has {some(grid.names)}"
-            raise ValueError(f"{grid.name} has no column {column!r}{hint}")
-        at = grid.names.index(column) if column in grid.names else places[key_of(column)]
-        return [as_cell(cell) for _, columns in grid.chunks() for cell in columns[at]]
+            return ReadOptions(**{**self._model.reading, "target": self._model.problem.target})
+        if self.preparation.options.skips_bad_lines:
+            return self.preparation.options_for_new_samples()
+        return replace(self.preparation.options, schema=self.preparation.schema.to_dict())
 
     def decide(self, scores: Array) -> list[Any]:
         """Return the predictions for the result of `scores`."""

@@ -15,11 +15,18 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
-from roleml.library.data.common.options import NEW_DATA, OF_FILES, DataOptions
+from roleml.library.data.common.options import (
+    LOG_OPTIONS,
+    NEW_DATA,
+    OF_FILES,
+    DataOptions,
+    log_options_in_use,
+)
 from roleml.library.data.common.sample_values import is_array_of_values
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import read_configured
 from roleml.library.data.preparation import Preparation
+from roleml.library.data.series.usual_steps import UsualSteps
 from roleml.library.data.series_data import SeriesData
 from roleml.library.data.tables.far_values import ColumnScales, column_scales
 from roleml.library.frameworks.stored_code import MissingCodeError
@@ -71,8 +78,8 @@ def predictor_description(
                 found["column_scales"] = column_scales(data.schema.inputs)
             else:
                 found["test_checksum"] = data.test_checksum
-            if isinstance(data, SeriesData) and data.beginning:
-                found["beginning"] = data.beginning
+            if isinstance(data, SeriesData):
+                found |= _series_facts(data)
     if element["class"] == "trees":
         return {**found, "options": stored_data_options(given)}
     if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
@@ -92,6 +99,17 @@ def predictor_description(
     if not schema.classes:
         found["keeps_shares"] = True
     return {**found, "options": stored_data_options(given), "schema": schema.to_dict(), "of_files": of_files}
+
+
+def _series_facts(data: SeriesData) -> Config:
+    """Describe the steps of the series for `predict`, and their training rows for a later `start_from`."""
+    facts: Config = {}
+    if data.beginning:
+        facts["beginning"] = data.beginning
+        facts["trained_until"] = {name: last for name, (_, last) in data.times_of_split("train").items()}
+    if data.usual_steps:
+        facts["step"] = data.usual_steps._asdict()
+    return facts
 
 
 def model_fingerprint(
@@ -117,7 +135,10 @@ def _preparation(description: Mapping[str, Any], options: Mapping[str, Any]) -> 
     styles = description.get("styles", {})
     reading = DataOptions(**(stored_data_options(description["options"]) | dict(options)))
     reader = str(value_at(description, "short_form", "federated", "reader") or "")
-    return Preparation(Schema.of(description["schema"]), reading, description["of_files"], styles, reader)
+    steps = UsualSteps(**description["step"]) if "step" in description else None
+    return Preparation(
+        Schema.of(description["schema"]), reading, description["of_files"], styles, reader, steps
+    )
 
 
 def _takes_whole_numbers(description: Mapping[str, Any]) -> bool:
@@ -126,7 +147,8 @@ def _takes_whole_numbers(description: Mapping[str, Any]) -> bool:
 
 def stored_data_options(given: Mapping[str, Any]) -> Config:
     """Return the data options that a run stores with its model, since new samples need them too."""
-    options = {key: given[key] for key in _OF_DATA if given.get(key) is not None}
+    options = {key: given[key] for key in _OF_DATA if given.get(key) is not None and key not in LOG_OPTIONS}
+    options |= log_options_in_use(given)
     telling_apart = ["by", "group", "series", "time_column"] if given.get("window") else []
     if given.get("reconstruct") or given.get("anomalies"):
         options["reconstruct"] = True

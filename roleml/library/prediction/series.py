@@ -92,9 +92,9 @@ class NewSeries:
 
 def _times(source: WindowSource, indices: Array) -> list[Any]:
     """Return the time of each window's last row: a `datetime`, a number, or None without a time column."""
-    if source.times is None or source.time_column is None:
+    if source.times is None:
         return [None] * len(indices)
     times = source.times[indices].tolist()
-    if source.table.columns[source.time_column].kind == "date":  # a float of days is exact to 10 microseconds
+    if source.has_dates:  # a float of days is exact to 10 microseconds
         return [_EPOCH + timedelta(seconds=round(days * 86400, 5)) for days in times]
     return [int(time) if time.is_integer() else time for time in times]

@@ -17,6 +17,7 @@ from roleml.experiments.short_form.earlier.stored_model import StoredModel
 from roleml.library.data.common.options import DataOptions, listed
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.strings import key_of, name_of, some
+from roleml.library.data.common.time_steps import canonical_step
 from roleml.library.data.data import Data
 from roleml.library.data.tables.survey import Style
 from roleml.library.frameworks.table import framework_of
@@ -91,6 +92,14 @@ class EarlierModel:
                     f"with '{name}: {learnt}'; write that too" if learnt else f"without {name!r}; remove it"
                 )
                 raise option_error("start_from", f"has a model that was trained {advice}")
+
+        step = canonical_step(user_options.get("resample"))
+        if step != self.schema.resample and not isinstance(with_objects(user_options["source"]), Data):
+            trained = (
+                f"with 'resample: {self.schema.resample}'" if self.schema.resample else "without 'resample'"
+            )
+            self._warn(f"was trained {trained}, so its windows may have had another step")
+            self.schema = replace(self.schema, resample=step)
 
         # 1. Data whose schema the user has fixed can only be compared.
         if isinstance(with_objects(user_options["source"]), Data) or user_options.get("schema"):

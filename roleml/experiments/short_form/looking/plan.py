@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import math
 import os
 import sys
 from collections.abc import Mapping
@@ -27,9 +28,11 @@ from roleml.library.data.common.options import (
     FOUND_SLOW,
     IF_SLOW,
     IN_STEPS,
+    LOG_OPTIONS,
     REBATCHED_PARTS,
     DataOptions,
     check_valid_ranges,
+    log_options_in_use,
 )
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import Data, read, read_streams
@@ -191,7 +194,7 @@ class Plan(PlanOptions):
         if not isinstance(with_objects(self.options.data), Data):
             if self.is_study:
                 options = {**options, "target": options.get("target", False), "test": 0, "validation": 0}
-            options = self._data_defaults_for_model() | self.assumed | options
+            options = self._data_defaults_for_model() | self._inherited_log_options() | self.assumed | options
         if self._schema is not None:
             return _reading_at_sites(options, self._schema)
         options |= {
@@ -219,6 +222,12 @@ class Plan(PlanOptions):
         if "size" in options.keys() - self.given.keys() and self._read(options).source.noun != "images":
             del options["size"]
         return options
+
+    def _inherited_log_options(self) -> dict[str, Any]:
+        """Return the `LOG_OPTIONS` of the model in `start_from`. Sites get them with their `SampleFormat`."""
+        if self.options.data is None or self._schema is not None or self.earlier is None:
+            return {}
+        return log_options_in_use(self.earlier.stored.description["options"])
 
     def _stream_rule(self) -> bool | str:
         """Return the option `in_steps` for the clients' streams. A resumed run keeps its own."""
@@ -314,8 +323,20 @@ class Plan(PlanOptions):
         description = self.earlier.stored.description
         earlier = description.get("beginning") or {}
         now = self.data.beginning
-        return (
-            now is not None and earlier.get("checksum") == now["checksum"] and earlier["rows"] <= now["rows"]
+        if now is None:
+            return False
+        if not self.data.options.latest:
+            return bool(earlier.get("checksum") == now["checksum"] and earlier["rows"] <= now["rows"])
+        # The series begin elsewhere each time, so their times must tell.
+        if "trained_until" not in description or self.data.options.latest > description["options"].get(
+            "latest", math.inf
+        ):
+            return False
+        trained_until = description["trained_until"]
+        tested = self.data.times_of_split("test")
+        are_known = not tested.keys().isdisjoint(trained_until)
+        return are_known and all(
+            first > trained_until.get(name, -math.inf) for name, (first, _) in tested.items()
         )
 
     def _data_defaults_for_model(self) -> dict[str, Any]:
@@ -397,7 +418,8 @@ class Plan(PlanOptions):
 
 def _reading_at_sites(options: Mapping[str, Any], schema: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options with which each site reads all its data. Raise ValueError if no site could."""
-    reading = {key: value for key, value in options.items() if key not in DIVISION}
+    reading = {key: value for key, value in options.items() if key not in (*DIVISION, *LOG_OPTIONS)}
+    reading |= log_options_in_use(options)  # an earlier site does not know them, even if they are off
     reading["schema"] = dict(schema)
     check_valid_ranges(reading.get("valid"))
     is_series = schema.get("window") or schema.get("reconstructs")

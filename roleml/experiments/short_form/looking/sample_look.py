@@ -9,6 +9,7 @@ from roleml.experiments.short_form.earlier.sample_format import SampleFormat, re
 from roleml.experiments.short_form.looking.models import framework_for, rehearsed_model, trial_of
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.common.options import DIVISION, IN_STEPS, OF_FILES, REBATCHED_PARTS
+from roleml.library.data.common.time_steps import canonical_step
 from roleml.library.frameworks.table import arguments_found_by_trial, framework_of
 
 #: the options that a new run must share with a stored model in order to inherit its format
@@ -61,12 +62,16 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
         for name in earlier_options.get("model_args") or ():
             module_arguments.get("arguments", {}).pop(name, None)
         require_only_guesses(SampleFormat({}, {}, module_arguments))
-    not_inherited = [name for name in OF_FILES if name != "valid"]  # ranges describe the model, not a file
+    not_inherited = [
+        name for name in OF_FILES if name not in ("valid", "bad_lines")
+    ]  # these stay with a model
     if "batch_size" in earlier_options or not options.get("raw"):  # else it is that of the user's loader
         not_inherited.append("batch_size")
     options = {name: value for name, value in options.items() if name not in not_inherited}
     options |= stored.read_arguments(REBATCHED_PARTS)
-    return SampleFormat(stored.schema, options, module_arguments)
+    schema = {key: value for key, value in stored.schema.items() if key != "resample"}
+    step = canonical_step((options | plan.given).get("resample"))
+    return SampleFormat(schema | {"resample": step} if step else schema, options, module_arguments)
 
 
 def _trial_results(arguments: Mapping[str, Any], plan: Plan) -> dict[str, Any]:

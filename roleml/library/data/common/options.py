@@ -11,6 +11,7 @@ from numbers import Integral, Real
 from typing import Annotated, Any, Literal, get_args
 
 from roleml.core.builders.option_values import check_range
+from roleml.library.data.common.time_steps import canonical_step
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
 from roleml.shared.options import ColumnUse, HelpGroup, Option, declared_options
@@ -24,7 +25,12 @@ DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
 #: the options that take an array with a value for each sample, in place of the name of a column
 PER_SAMPLE = ("by", "group")
 #: the options of data that say how a table is written
-OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "valid", "sheet", "rename")
+OF_FILES = (
+    *("header", "delimiter", "decimal", "dates", "encoding", "bad_lines"),
+    *("missing", "valid", "sheet", "rename"),
+)
+#: the options for logs that are still being written, each with the value that switches it off
+LOG_OPTIONS = {"resample": 0, "latest": 0, "bad_lines": "error"}
 #: the argument of `read` with which a continued run gets its schema and parts: see `decisions.py`
 STORED_DECISIONS = "stored_decisions"
 #: the argument of `batches` with which a real site shuffles like the simulated client of that number
@@ -156,6 +162,24 @@ class ReadOptions:
             in_tests="used",
         ),
     ] = None
+    resample: Annotated[
+        str | float | None,
+        Option(
+            "the step of a regular grid for each series, such as 15min or 1h; a number if the times are "
+            "numbers",
+            group=HelpGroup.SERIES,
+            in_tests="used",
+        ),
+    ] = None
+    latest: Annotated[
+        int | None,
+        Option(
+            "the number of latest readings of each series that are used; 0 for all",
+            group=HelpGroup.SERIES,
+            minimum=0,
+            in_tests="used",
+        ),
+    ] = None
     reconstruct: Annotated[
         bool | None,
         Option(
@@ -275,6 +299,15 @@ class ReadOptions:
         str | None,
         Option("the encoding of text files, such as cp1251", group=HelpGroup.TABLES, for_statistics=True),
     ] = None
+    bad_lines: Annotated[
+        str | None,
+        Option(
+            "skip leaves out the torn lines of a text table; by default, they are an error",
+            group=HelpGroup.TABLES,
+            choices=("error", "skip"),
+            for_statistics=True,
+        ),
+    ] = None
     missing: Annotated[
         list[Any] | None,
         Option(
@@ -377,6 +410,10 @@ class ReadOptions:
     def white_level(self) -> int:
         """The value that a model gets for a white pixel."""
         return 255 if self.scale_pixels is False else 1
+
+    @property
+    def skips_bad_lines(self) -> bool:
+        return self.bad_lines == "skip"
 
     @property
     def reconstructs(self) -> bool:
@@ -518,6 +555,8 @@ class DataOptions(BatchOptions, ReadOptions):
             value = getattr(self, declared.name)
             if value is not None:
                 check_range(declared, value)
+        object.__setattr__(self, "resample", canonical_step(self.resample))
+        object.__setattr__(self, "latest", self.latest or None)
         for name, limit in (("clients", "clients"), ("size", "pixels")):
             value = int(getattr(self, name) or 0)
             check_limit(limit, value, f"{name!r} is {value:,}", "lower it")
@@ -542,20 +581,7 @@ class DataOptions(BatchOptions, ReadOptions):
             raise option_error(
                 "pixel_range", f"is {self.pixel_range}; write black and white, as in [0, 4095]"
             )
-        rename: object = self.rename  # a configuration may have any type here
-        if rename is not None and not (
-            isinstance(rename, Mapping)
-            and all(isinstance(each, str | int | Mapping) for each in rename.values())
-        ):
-            raise option_error(
-                "rename", f"is {self.rename!r}; write {{Gender: Sex}}, or {{Sex: {{female: F}}}}"
-            )
-        for name, new in (self.rename or {}).items():
-            new_names = new.values() if isinstance(new, Mapping) else [new]
-            if any(isinstance(new_name, bool) for new_name in new_names):
-                raise option_error(
-                    "rename", f"has true or false for {name!r}; put yes, no and the like in quotes"
-                )
+        _check_renaming(self.rename)
         check_valid_ranges(self.valid)
         if len(self.ways) > 1:
             raise option_error(self.ways[0], f"and {self.ways[1]!r} both divide the samples; remove one")
@@ -611,6 +637,27 @@ def schema_columns(schema: Mapping[str, Any] | None) -> list[Any]:
     """Return the names of the inputs and of the target in the option `schema`."""
     schema = schema or {}
     return [*(each["name"] for each in schema.get("inputs", ())), *listed(schema.get("target"))]
+
+
+def log_options_in_use(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of the `LOG_OPTIONS` that some options switch on, with their values."""
+    return {name: options[name] for name, off in LOG_OPTIONS.items() if options.get(name) not in (None, off)}
+
+
+def _check_renaming(rename: object) -> None:
+    """Raise ValueError unless the option `rename` is None, or has new names of columns or of values."""
+    if rename is None:
+        return
+    if not (
+        isinstance(rename, Mapping) and all(isinstance(each, str | int | Mapping) for each in rename.values())
+    ):
+        raise option_error("rename", f"is {rename!r}; write {{Gender: Sex}}, or {{Sex: {{female: F}}}}")
+    for name, new in rename.items():
+        new_names = new.values() if isinstance(new, Mapping) else [new]
+        if any(isinstance(new_name, bool) for new_name in new_names):
+            raise option_error(
+                "rename", f"has true or false for {name!r}; put yes, no and the like in quotes"
+            )
 
 
 def check_valid_ranges(ranges: object) -> None:

@@ -71,6 +71,8 @@ class Schema:
     reconstructs: bool = False
     #: the axis of a batch whose entries have the `mean` and `std`
     channel_axis: int = 1
+    #: the option of that name, as `canonical_step` returns it. Earlier releases must refuse such a model.
+    resample: str | float | None = None
 
     @property
     def outputs(self) -> int:
@@ -116,7 +118,7 @@ class Schema:
     def to_dict(self) -> dict[str, Any]:
         """Serialise the schema to JSON types, as the data option `schema` takes it."""
         content = {**asdict(self), "shape": list(self.shape)}
-        for name in ("target_pixels", "conversations", "window", "horizon", "reconstructs"):
+        for name in ("target_pixels", "conversations", "window", "horizon", "reconstructs", "resample"):
             if not content[name]:  # earlier releases refuse these keys
                 del content[name]
         if self.channel_axis == 1:
@@ -125,7 +127,8 @@ class Schema:
 
     @staticmethod
     def of(given: Mapping[str, Any]) -> Schema:
-        """Restore a schema from a result of `to_dict`."""
+        """Restore a schema from a result of `to_dict`. The `styles` of new samples are not a part of it."""
+        given = {key: value for key, value in given.items() if key != "styles"}
         inputs = [Input(**column) for column in given.get("inputs", ())]
         return Schema(**{**given, "shape": tuple(given.get("shape", ())), "inputs": inputs})
 
@@ -147,6 +150,7 @@ class Schema:
         _require_agreement("the channels", "channel_axis", {str(each.channel_axis) for each in schemas})
         for name in ("window", "horizon"):
             _require_agreement(f"the {name}", name, {str(getattr(each, name)) for each in schemas})
+        _require_agreement("the step", "resample", {str(each.resample) for each in schemas})
         columns: dict[str, list[Input]] = {}
         for column in (column for each in schemas for column in each.inputs):
             columns.setdefault(key_of(column.name), []).append(column)
@@ -182,6 +186,7 @@ class Schema:
             first.horizon,
             first.reconstructs,
             first.channel_axis,
+            first.resample,
         )
 
 

@@ -13,6 +13,12 @@ from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Quoting
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import some
 from roleml.library.data.series import timeline
+from roleml.library.data.series.breaks import are_copies, explain_shared_times, explain_short_stretches
+from roleml.library.data.series.division import split_rows
+from roleml.library.data.series.forecasts import interpolated_steps
+from roleml.library.data.series.latest import keep_latest
+from roleml.library.data.series.resampling import require_mostly_filled, resample, step_length
+from roleml.library.data.series.usual_steps import notes_on_different_steps
 from roleml.library.data.series.window_source import WindowSource, places_in_files
 from roleml.library.data.splits.holdout import NO_GROUP, group_keys
 from roleml.library.data.tables.group_columns import groups_in, is_group_name, is_time_name, only_date_column
@@ -33,40 +39,63 @@ def require_table(source: Source, option: str) -> TableSource:
     return source
 
 
-def cut_windows(source: Source, options: DataOptions) -> WindowSource:
+def cut_windows(source: Source, options: DataOptions, *, for_prediction: bool = False) -> WindowSource:
     """Return the windows of a table, each with its split. Whole groups are held out later.
+
+    `for_prediction` keeps all rows that were read, and leaves `require_windows` to the caller.
 
     Raises:
         ValueError: the source is not a table, its times do not order it, or it has no whole window.
     """
-    rows = require_table(source, "window")
     assert options.window is not None
     horizon = options.horizon or 0
-    windows = _sort(rows, options)
-    steps = timeline.find_steps(windows.series, windows.times)
-    _check_repeated_times(windows, steps.is_repeat)
+    windows = _sort(require_table(source, "window"), options)
+    if options.latest and not for_prediction:
+        windows = keep_latest(windows, options.latest)
+    _check_repeated_times(windows, options)
+    if options.resample:
+        windows = resample(windows, options)
+    steps = find_breaks(windows, options)
+    if options.resample and not for_prediction:
+        require_mostly_filled(windows, steps.is_gap, options.resample)
 
-    if options.group is None:
-        lacking = [part for part in ("test", "validation") if PARTS.index(part) not in windows.row_parts]
-        shares = {PARTS.index(part): options.share(part) for part in lacking}
-        timeline.split_in_time(windows.series, windows.row_parts, shares)
+    split_rows(windows.series, windows.row_parts, options)
     # a training window must not reach back into a test set that the data define
     windows.is_first[1:] |= windows.row_parts[1:] < windows.row_parts[:-1]
-
-    begins_stretch = windows.is_first | steps.is_gap | steps.is_repeat
     windows.parts = timeline.window_parts(
-        begins_stretch, windows.row_parts, window=options.window, horizon=horizon, stride=options.stride or 1
+        _begins_stretch(windows, steps),
+        windows.row_parts,
+        window=options.window,
+        horizon=horizon,
+        stride=options.stride or 1,
     )
+    # An empty step has no label, and gets no answer. For `min_count`, each window needs a reading of its own.
+    may_end_empty = (horizon or options.reconstructs) and not for_prediction and floors().least_rows == 1
+    if windows.is_empty is not None and not may_end_empty:
+        windows.parts[windows.is_empty] = LEFT_OUT
     if horizon:
         _drop_incomplete_forecasts(windows, horizon)
-    _require_windows(windows, options, begins_stretch)
+    if not for_prediction:
+        require_windows(windows, options, steps)
     _warn_of_short_series(windows, options)
     if options.group is None:
         windows.groups = timeline.independent_blocks(windows.series, windows.parts, options.window + horizon)
     windows.summary = _summarise(windows, options, steps)
-    if not options.schema:
-        windows.notes = [*_notes_on_unnamed_columns(windows), *windows.notes]
+    if not for_prediction:
+        unnamed = [] if options.schema else _notes_on_unnamed_columns(windows)
+        windows.notes = [*unnamed, *notes_on_different_steps(windows), *windows.notes]
     return windows
+
+
+def find_breaks(windows: WindowSource, options: DataOptions) -> timeline.Steps:
+    """Find the gaps, repeats and uneven steps of sorted rows, which `resample` has put on its grid."""
+    if options.resample is None or windows.times is None:
+        return timeline.find_steps(windows.series, windows.times)
+    return timeline.find_grid_steps(windows.series, windows.times, step_length(windows, options.resample))
+
+
+def _begins_stretch(windows: WindowSource, steps: timeline.Steps) -> Array:
+    return np.asarray(windows.is_first | steps.is_gap | steps.is_repeat)
 
 
 def _sort(rows: TableSource, options: DataOptions) -> WindowSource:
@@ -152,17 +181,24 @@ def _separate_overlapping_files(
     return timeline.number_series([series, np.where(overlaps[series], parts, 0)])
 
 
-def _check_repeated_times(windows: WindowSource, is_repeat: Array) -> None:
-    """Raise ValueError if most rows share their time with another one, and else warn of any that do."""
+def _check_repeated_times(windows: WindowSource, options: DataOptions) -> None:
+    """Raise ValueError if most rows share their time, and else warn of any that do. `resample` joins them."""
+    if windows.times is None:
+        return
+    is_repeat = (np.diff(windows.times, prepend=np.nan) == 0) & ~windows.is_first
     shares_time = is_repeat | np.roll(is_repeat, -1)
+    most_repeat = 2 * np.count_nonzero(shares_time) > len(is_repeat)
     name = windows.time_column
-    if 2 * np.count_nonzero(shares_time) > len(is_repeat):
-        raise ValueError(
-            f"most times in the column {name!r} occur more than once, so the rows belong to several series; "
-            "name the column that tells them apart as 'series', or write 'series: file'. If the time of day "
-            "has a column of its own, join it to the date"
-        )
-    if is_repeat.any():
+    if options.resample:
+        if most_repeat and not are_copies(windows, np.flatnonzero(is_repeat)).all():
+            windows.warnings.append(
+                f"most times in the column {name!r} occur more than once, and 'resample' averages them; "
+                "if they belong to several series or sensors, name that column as 'series'"
+            )
+    elif most_repeat:
+        cause = explain_shared_times(windows, is_repeat)
+        raise ValueError(f"most times in the column {name!r} occur more than once, {cause}")
+    elif is_repeat.any():
         windows.warnings.append(
             f"some times in the column {name!r} repeat, as at the end of daylight saving time; each repeat "
             "counts as a gap, which no window spans"
@@ -179,6 +215,11 @@ def _drop_incomplete_forecasts(windows: WindowSource, horizon: int) -> None:
             raise option_error("horizon", f"needs numbers to forecast, and the column {name!r} has others")
         is_missing |= ~np.isfinite(windows.table.values(name))[windows.order]
     windows.labels = None
+    is_invented = np.zeros_like(is_missing)
+    is_invented[interpolated_steps(windows)[0]] = True
+    if is_invented.any():
+        is_missing &= ~is_invented
+        windows.has_invented_target = timeline.has_any_ahead(is_invented, horizon)
     is_whole = windows.parts != LEFT_OUT
     is_incomplete = is_whole & timeline.has_any_ahead(is_missing, horizon)
     windows.parts[is_incomplete] = LEFT_OUT
@@ -192,7 +233,7 @@ def _drop_incomplete_forecasts(windows: WindowSource, horizon: int) -> None:
         )
 
 
-def _require_windows(windows: WindowSource, options: DataOptions, begins_stretch: Array) -> None:
+def require_windows(windows: WindowSource, options: DataOptions, steps: timeline.Steps) -> None:
     """Raise ValueError if no window can train, and warn of another split that has none."""
     needed = windows.window + (options.horizon or 0)
     sizes = "'window' and 'horizon'" if options.horizon else "'window'"
@@ -200,10 +241,15 @@ def _require_windows(windows: WindowSource, options: DataOptions, begins_stretch
     if not (windows.parts == 0).any() and (0 in windows.row_parts or windows.parts.max() == LEFT_OUT):
         found = ""
         if not floors().active:  # a site does not tell the number of its rows
-            stretches = np.cumsum(begins_stretch)[windows.row_parts == windows.row_parts.min()]
+            stretches = np.cumsum(_begins_stretch(windows, steps))[
+                windows.row_parts == windows.row_parts.min()
+            ]
             found = f", and the longest stretch has {np.bincount(stretches).max():,}"
         kind = "training rows" if is_split else "rows"
         advice = "pass more rows" if options.schema else f"pass more rows, or lower {sizes}"
+        if options.latest:
+            advice = f"raise 'latest', or {advice}"
+        advice = explain_short_stretches(windows, steps, options, needed) or advice
         raise ValueError(f"a window needs {needed:,} {kind} of one series without a gap{found}; {advice}")
     for part in ("validation", "test") if options.group is None else ():
         is_wanted = options.share(part) or PARTS.index(part) in windows.row_parts
@@ -267,6 +313,10 @@ def _summarise(windows: WindowSource, options: DataOptions, steps: timeline.Step
     """Return a text such as "2 time series, ordered by 'date', with 1 gap; each window has 96 rows"."""
     order = repr(windows.time_column) if windows.time_column else "position in the file"
     text = f"{windows.series.max() + 1:,} time series, ordered by {order}"
+    if options.latest:
+        text += f", cut to the latest {counted(options.latest, 'reading')}"
+    if windows.is_empty is not None:
+        text += f", in steps of {options.resample} ({int(windows.is_empty.sum()):,} empty)"
     if windows.time_column is not None:
         gaps = int(np.count_nonzero(steps.is_gap | steps.is_repeat))
         text += f", with {counted(gaps, 'gap') if gaps else 'no gaps'}"

@@ -8,10 +8,18 @@ import numpy as np
 
 from roleml.library.data.common.options import PARTS, DataOptions
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array
+from roleml.library.data.series.timeline import split_in_time
 from roleml.library.data.series.window_source import WindowSource
 from roleml.library.data.splits.partition import split_evenly
 from roleml.library.data.splits.parts import Parts
 from roleml.library.data.splits.targets import Targets
+
+
+def split_rows(series: Array, row_parts: Array, options: DataOptions) -> None:
+    """Move the latest rows of each series to the splits that the data lack, unless `group` splits them."""
+    if options.group is None:
+        lacking = [part for part in ("test", "validation") if PARTS.index(part) not in row_parts]
+        split_in_time(series, row_parts, {PARTS.index(part): options.share(part) for part in lacking})
 
 
 def divide_windows(source: WindowSource, targets: Targets, options: DataOptions) -> Parts:
@@ -23,6 +31,8 @@ def divide_windows(source: WindowSource, targets: Targets, options: DataOptions)
     given = np.where(targets.usable, source.parts, LEFT_OUT)
     if options.group is not None:
         given = _hold_out_groups(source, targets, given, options)
+        if source.has_invented_target is not None:
+            given[source.has_invented_target & (given > 0)] = LEFT_OUT
     owners = source.owners
     is_natural = any(owners[given != LEFT_OUT])
     if options.clients and not is_natural:

@@ -23,6 +23,8 @@ class SortedRows(NamedTuple):
     order: Array
     #: for each place in a row that has missing values, the position from which each position gets its value
     donors: Mapping[int, Array]
+    #: True at each position that `resample` has added, or None without that option
+    is_empty: Array | None = None
 
     def read(self, read_rows: Take, positions: Array) -> Array:
         """Return the unscaled rows at these positions. `read_rows` returns a copy of the table's rows."""
@@ -33,9 +35,10 @@ class SortedRows(NamedTuple):
         return rows
 
     def contributing_rows(self, positions: Array) -> Array:
-        """Return each row of the table once from which these positions get a value."""
+        """Return each row of the table once from which these positions get a value. Empty steps give none."""
         donors = (each[positions] for each in self.donors.values())
-        return np.asarray(self.order[np.unique(np.concatenate([positions, *donors]))])
+        used = np.unique(np.concatenate([positions, *donors]))
+        return np.asarray(self.order[used if self.is_empty is None else used[~self.is_empty[used]]])
 
 
 @dataclass(frozen=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 
 import numpy as np
 
@@ -11,8 +12,22 @@ from roleml.library.data.common.rare_targets import RareTargets
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.series.rare_steps import rare_steps
-from roleml.library.data.series.timeline import covered_positions, last_known
+from roleml.library.data.series.timeline import covered_positions, ends_of_holes, last_known
 from roleml.library.data.series.window_source import WindowSource
+
+
+def interpolated_steps(source: WindowSource) -> Array:
+    """Return the empty steps whose targets are interpolated, and the steps before and after their holes.
+
+    The result has the shape `(3, steps)`. Both neighbours are training rows that have all targets.
+    """
+    if source.is_empty is None:
+        return np.empty((3, 0), int)
+    may_lend = source.row_parts == 0
+    for name in source.target:
+        may_lend &= ~np.isnan(source.table.values(name)[source.order])
+    holes, before, after = ends_of_holes(source.is_empty)
+    return np.array([holes, before, after])[:, may_lend[before] & may_lend[after]]
 
 
 @dataclass(frozen=True)
@@ -24,6 +39,8 @@ class Forecasts:
     horizon: int
     #: the values that a site's rule `min_count` makes equal in all windows, as `(step, target, value)`
     constants: Sequence[tuple[int, int, float]] = ()
+    #: the `interpolated_steps`, or None without any
+    holes: Array | None = None
 
     @staticmethod
     def of(source: WindowSource, schema: Schema) -> Forecasts:
@@ -33,14 +50,26 @@ class Forecasts:
             column = source.table.values(name)[source.order]
             column = column[last_known(~np.isnan(column), source.is_first)]
             values[:, at] = np.where(np.isnan(column), schema.target_mean[at], column)
-        return Forecasts(values, schema.horizon)
+        holes = interpolated_steps(source)
+        return Forecasts(values, schema.horizon, holes=holes if holes.size else None)
+
+    @cached_property
+    def _targets(self) -> Array:
+        """The `values`, with a straight line through each of the `holes`."""
+        if self.holes is None:
+            return self.values
+        holes, before, after = self.holes
+        share = ((holes - before) / (after - before))[:, None]
+        targets = self.values.copy()
+        targets[holes] = targets[before] + share * (targets[after] - targets[before])
+        return np.asarray(targets)
 
     @property
     def _offsets(self) -> Array:
         return np.arange(1, self.horizon + 1)
 
     def __call__(self, indices: Array) -> Array:
-        y = self.values[indices[:, None] + self._offsets]
+        y = self._targets[indices[:, None] + self._offsets]
         for step, target, value in self.constants:
             y[:, step, target] = value
         return np.asarray(y[:, :, 0] if y.shape[2] == 1 else y)
@@ -52,15 +81,23 @@ class Forecasts:
 
     def without_rare_values(self, indices: Array) -> Forecasts:
         """Return targets in which no value singles out a few rows, or a few of these windows."""
-        positions = covered_positions(indices + self.horizon, self.horizon + 1)
+        positions = self._readings_behind(covered_positions(indices + self.horizon, self.horizon + 1))
         values = self.values.copy()
-        targets = covered_positions(indices + self.horizon, self.horizon)
+        targets = self._readings_behind(covered_positions(indices + self.horizon, self.horizon))
         values[targets] = RareTargets(values.__getitem__, targets).replace(targets, values[targets])
         last = np.setdiff1d(positions, targets)  # only the baseline uses these
         values[last] = RareTargets(self.values.__getitem__, positions).replace(last, values[last])
+        changed = replace(self, values=values)
         constants = [
             (step, target, usual)
-            for target, column in enumerate(values.T)
+            for target, column in enumerate(changed._targets.T)
             for step, usual in rare_steps(column, indices, self._offsets).items()
         ]
-        return replace(self, values=values, constants=constants)
+        return replace(changed, constants=constants)
+
+    def _readings_behind(self, positions: Array) -> Array:
+        """Replace each interpolated one among sorted positions by the two from which it is made."""
+        if self.holes is None:
+            return positions
+        holes, before, after = self.holes[:, np.isin(self.holes[0], positions)]
+        return np.unique(np.concatenate([np.setdiff1d(positions, holes), before, after]))

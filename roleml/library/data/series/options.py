@@ -8,7 +8,7 @@ from roleml.library.data.common.strings import key_of
 from roleml.shared.errors import option_error
 
 #: the options that decide which windows a table has
-WINDOW_OPTIONS = ("window", "horizon", "stride", "series")
+WINDOW_OPTIONS = ("window", "horizon", "stride", "series", "resample", "latest")
 #: the options for learning without labels
 _ANOMALY_OPTIONS = ("reconstruct", "anomalies", "anomaly_quantile")
 SERIES_OPTIONS = frozenset((*WINDOW_OPTIONS, *_ANOMALY_OPTIONS))
@@ -55,8 +55,8 @@ def _refuse(options: DataOptions, names: tuple[str, ...], reason: str, unless: s
 
 def check_schema(schema: Schema, options: DataOptions) -> None:
     """Raise ValueError unless a given schema describes the samples that these options make."""
-    for name in ("window", "horizon"):
-        stated = getattr(schema, name)
+    for name in ("window", "horizon", "resample"):
+        stated = getattr(schema, name) or 0
         if stated != (getattr(options, name) or 0):
             has = f"is for '{name}: {stated}'" if stated else f"was made without {name!r}"
             raise option_error("schema", f"{has}; use the same {name!r} for the schema and the run")

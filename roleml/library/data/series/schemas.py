@@ -8,7 +8,9 @@ from dataclasses import replace
 from roleml.library.data.common.schema import Schema
 
 
-def series_schema(of_rows: Schema, *, window: int, horizon: int, reconstructs: bool) -> Schema:
+def series_schema(
+    of_rows: Schema, *, window: int, horizon: int, reconstructs: bool, resample: str | float | None
+) -> Schema:
     """Return the schema of a model's samples. `window` and `horizon` are 0 if the run has none.
 
     For a forecast, the targets must be the last inputs of `of_rows`. Each step gets their scales.
@@ -16,7 +18,7 @@ def series_schema(of_rows: Schema, *, window: int, horizon: int, reconstructs: b
     """
     width = sum(column.width for column in of_rows.inputs)
     shape = (window, width) if window else (width,)
-    schema = replace(of_rows, shape=shape, window=window, horizon=horizon)
+    schema = replace(of_rows, shape=shape, window=window, horizon=horizon, resample=resample)
     if horizon:
         targets = schema.inputs[-len(schema.target) :]
         means = [column.mean for column in targets] * horizon

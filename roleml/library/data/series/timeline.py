@@ -17,7 +17,7 @@ from roleml.library.data.common.reader_tools import LEFT_OUT, Array
 #: A step that is longer than this many median steps of its series is a gap.
 GAP_STEPS = 5
 #: A step that differs from the median by more than this share is uneven. Months differ by less.
-_EVEN_SHARE = 0.15
+EVEN_SHARE = 0.15
 #: the number of contiguous blocks of a split that count as independent in a confidence interval
 _BLOCKS = 20
 
@@ -63,9 +63,24 @@ def find_steps(series: Array, times: Array | None) -> Steps:
         median = np.median(steps[steps > 0])
         rounding = 16 * np.spacing(np.abs(times[span]).max())  # dates are fractions of days
         found.is_gap[later] = steps > GAP_STEPS * median + rounding
-        found.is_uneven[later] = np.abs(steps - median) > _EVEN_SHARE * median
+        found.is_uneven[later] = np.abs(steps - median) > EVEN_SHARE * median
     found.is_uneven[found.is_gap | found.is_repeat] = False
     return found
+
+
+def find_grid_steps(series: Array, times: Array, step: float) -> Steps:
+    """Describe the steps of series on a regular grid, whose only irregularities are gaps."""
+    found = Steps(*np.zeros((3, len(series)), bool))
+    found.is_gap[1:] = (np.diff(times) > 1.5 * step) & (np.diff(series) == 0)
+    return found
+
+
+def ends_of_holes(is_empty: Array) -> tuple[Array, Array, Array]:
+    """Return the empty positions, and the nearest other ones before and after each. Both must exist."""
+    holes = np.flatnonzero(is_empty)
+    filled = np.flatnonzero(~is_empty)
+    following = np.searchsorted(filled, holes)
+    return holes, filled[following - 1], filled[following]
 
 
 def split_in_time(series: Array, parts: Array, shares: Mapping[int, float]) -> None:

@@ -10,12 +10,14 @@ import numpy as np
 
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.rare_values import Take
-from roleml.library.data.common.reader_tools import LEFT_OUT, Array
+from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.strings import name_of
 from roleml.library.data.series.encoding import SortedRows, WindowEncoder
 from roleml.library.data.series.timeline import covered_positions, last_known
 from roleml.library.data.tables.inputs import Encoder
+from roleml.library.data.tables.reader import target_values
+from roleml.library.data.tables.survey import Style
 from roleml.library.data.tables.table_source import TableSource
 
 
@@ -41,6 +43,44 @@ class WindowSource(TableSource):
     naming_columns: list[str]
     #: the text of the summary's line on series and gaps
     summary: str = ""
+    #: with `resample`, True at the position of each step without a reading
+    is_empty: Array | None = None
+    #: True for a window that may only train, since one of its targets is interpolated
+    has_invented_target: Array | None = None
+
+    def with_rows(self, positions: Array, values: Array) -> WindowSource:
+        """Return a source with other rows. Each has `values`, and continues the row at one of `positions`."""
+        origins = self.order[positions]
+        in_table = np.argsort(origins, kind="stable")
+        table = self.table.with_rows(origins[in_table], values[in_table])
+        order = np.argsort(in_table)
+        labels = target_values(table, self.target)
+        series = np.unique(self.series[positions], return_inverse=True)[1].astype(np.int32)
+        return replace(
+            self,
+            table=table,
+            take=table.rows.__getitem__,
+            order=order,
+            labels=None if labels is None else labels[order],
+            series=series,
+            is_first=np.diff(series, prepend=-1) != 0,
+            parts=self.parts[positions],
+            row_parts=self.row_parts[positions],
+            owners=self.owners[positions],
+            groups=None if self.groups is None else self.groups[positions],
+            times=None if self.times is None else self.times[positions],
+        )
+
+    @property
+    def has_dates(self) -> bool:
+        """True if `times` are days since 1970, and not the numbers of a column."""
+        return self.time_column is not None and self.table.columns[self.time_column].kind == "date"
+
+    @property
+    def styles(self) -> dict[str, Style]:
+        """The notation of the inputs, and of the time column."""
+        style = self.time_column and self.table.columns[self.time_column].style
+        return super().styles | ({str(self.time_column): style} if style else {})
 
     @cached_property
     def sorted_rows(self) -> SortedRows:
@@ -50,7 +90,7 @@ class WindowSource(TableSource):
             is_known = ~np.isnan(self.table.rows[:, place])
             if not is_known.all():
                 donors[place] = last_known(is_known[self.order], self.is_first)
-        return SortedRows(self.order, donors)
+        return SortedRows(self.order, donors, self.is_empty)
 
     def encoder(self, schema: Schema, options: DataOptions) -> Take:
         rows = Encoder(self.table, schema.inputs, normalize=options.normalize is not False)
@@ -94,12 +134,6 @@ class WindowSource(TableSource):
     def flat_inputs(self, indices: Array) -> Array:
         return super().flat_inputs(self.order[indices])
 
-    def has_unanswered_end(self) -> bool:
-        """Return True if a series has windows, but its last row does not end one."""
-        has_window = self.parts != LEFT_OUT
-        is_last = np.diff(self.series, append=-1) != 0
-        return bool(np.isin(self.series[is_last & ~has_window], self.series[has_window]).any())
-
     def series_names(self, positions: Array) -> list[str | None]:
         """Return the name of the series at each position, such as "north/pump 3", or None without one."""
         _, first, places = np.unique(self.series[positions], return_index=True, return_inverse=True)
@@ -120,6 +154,13 @@ def input_rows(source: TableSource, indices: Array) -> Array:
 def places_in_files(source: TableSource, indices: Array) -> tuple[Array, Array]:
     """Return the number of the file of each sample's last row, and that row's number there, both from 0."""
     rows = source.order[indices] if isinstance(source, WindowSource) else indices
-    begins = np.cumsum([0, *source.table.sizes])
-    files = np.searchsorted(begins, rows, side="right") - 1
-    return files, rows - begins[files]
+    return source.table.places_in_files(rows)
+
+
+def sample_keys(source: TableSource, indices: Array) -> Array:
+    """Return a number for each sample that does not depend on the rows that a reading skips."""
+    files, rows = places_in_files(source, indices)
+    keys = (files.astype(np.int64) << 48) + (rows << 8)
+    if isinstance(source, WindowSource) and source.is_empty is not None:  # it has the row before the hole
+        keys += indices - last_known(~source.is_empty, source.is_first)[indices]
+    return np.asarray(keys)

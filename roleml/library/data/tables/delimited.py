@@ -1,170 +1,57 @@
-"""Text files: their encoding, and the rows of CSV and TSV."""
+"""The rows of CSV and TSV files."""
 
 from __future__ import annotations
 
-import codecs
 import csv
-import gzip
-import io
 import re
-import zlib
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import closing, contextmanager
-from dataclasses import dataclass
-from functools import partial
+from contextlib import closing
+from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.tables.csv_blocks import read_block
-from roleml.library.data.tables.grid import Block, Body, Grid, check_size, grid_of_rows
+from roleml.library.data.tables.file_ends import Tail, open_text
+from roleml.library.data.tables.grid import Block, Body, Grid, check_size, find_layout, grid_of_body
+from roleml.library.data.tables.text_file import TextFile, split_lines
 from roleml.library.data.tables.values import is_number_or_date
 from roleml.shared.errors import option_error
-from roleml.shared.limits import LIMITS, check_limit
+from roleml.shared.limits import LIMITS
 
-_BYTE_ORDER_MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-    codecs.BOM_UTF8: "utf-8",
-}
-#: the headers of zip, xls, Parquet, Arrow, PNG, HDF5, JPEG, npy, gzip, bzip2, xz, zstd, SQLite, PDF and tar
-_BINARY = re.compile(
-    rb"PK\x03\x04|\xd0\xcf\x11\xe0|PAR1\x15|ARROW1\0|\x89|\xff\xd8|\x93N|\x1f\x8b|BZh\d1AY|\xfd7z"
-    rb"|\(\xb5/\xfd|SQLite format|%PDF-|(?s:.{257})ustar(?:  )?\0"
-)
 #: the number of characters that are read at once
 _BLOCK_CHARACTERS = 1 << 21
 #: A block that the fast parser refuses is cut into this many slices, which are tried one by one.
 _SLICES_PER_BLOCK = 16
-#: in Western text, other bytes than ASCII stand alone or in pairs, and no symbol is inside a word
-_NOT_WESTERN = re.compile(
-    rb"[\x80-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[\xc0-\xff]{3}|[a-z][\xb3\xb9\xbf\x9f][a-z]"
-)
 #: a cell such as `"Yes" she said` shows that the quotes of a TSV file are a part of its texts
 _QUOTATION = re.compile(r'(^|\t)"[^"\t]+" *[^"\s]')
 
 
-class TextFile:
-    """A text file in any encoding, which may be compressed with gzip."""
-
-    def __init__(self, path: Path, encoding: str | None) -> None:
-        """Remember a text file, and detect its encoding if `encoding` is None."""
-        self.path = path
-        self.encoding = encoding or self._find_encoding()
-        self.notes = []
-        if self.encoding == "cp1252" != encoding:
-            self.notes.append(
-                f"{path} is read as Western European text (cp1252). If that is wrong, set 'encoding'"
-            )
-
-    def lines(self) -> Generator[str, None, None]:
-        """Yield the lines with their ends. Raises ValueError if the file has another encoding."""
-        with closing(self.blocks(1 << 16)) as blocks:
-            for block in blocks:
-                yield from _split_lines(block)
-
-    def blocks(self, size: int) -> Generator[str, None, None]:
-        """Yield the file's text in blocks of about `size` characters, each ending at the end of a line.
-
-        Byte order marks and NUL characters are removed. Raise ValueError if the file has another encoding.
-        """
-        try:
-            with self._open() as file, io.TextIOWrapper(file, self.encoding, newline="") as text:
-                while block := text.read(size):
-                    block += self._rest_of_line(text, block)
-                    if "\ufeff" in block:
-                        block = re.sub("(?<![^\r\n])\ufeff+", "", block)
-                    if "\0" in block:
-                        block = block.replace("\0", "")
-                    yield block.removesuffix("\x1a")  # DOS ends files so
-        except (UnicodeError, LookupError) as error:
-            raise ValueError(f"{self.path} cannot be read as {self.encoding}; set 'encoding'") from error
-
-    def _rest_of_line(self, stream: io.TextIOWrapper, block: str) -> str:
-        """Read and return the rest of the line in which `block`, the text just read from `stream`, ends.
-
-        Raise ValueError if the line is too long, except in a JSON document.
-        """
-        if ".json" in self.path.suffixes and block.lstrip("\ufeff \r\n").startswith(("[", "{")):
-            return stream.readline()  # a whole document may be one line
-        begun = len(block) - 1 - max(block.rfind("\n"), block.rfind("\r"))
-        rest = stream.readline(LIMITS["line length"].most + 2)
-        length = begun + len(rest.rstrip("\r\n"))
-        check_limit(
-            "line length", length, f"{self.path} has a line that is too long", "write a row on each line"
-        )
-        return rest
-
-    def lines_with(self, character: str) -> Iterator[str]:
-        """Yield the lines that contain the given ASCII character. This is quick if there are none."""
-        with self._open() as file:
-            if not any(character.encode() in block for block in iter(partial(file.read, 1 << 16), b"")):
-                return
-        with closing(self.lines()) as lines:
-            yield from (line for line in lines if character in line)
-
-    @contextmanager
-    def _open(self) -> Iterator[Any]:
-        """Open the file for reading bytes, decompressing a `.gz` file.
-
-        Raise ValueError if that is damaged.
-        """
-        try:
-            with gzip.open(self.path) if self.path.suffix.lower() == ".gz" else self.path.open("rb") as file:
-                yield file
-        except (gzip.BadGzipFile, EOFError, zlib.error) as error:
-            raise ValueError(f"{self.path} is damaged: {error}") from error
-
-    def _find_encoding(self) -> str:
-        """Detect the file's encoding: UTF-8, UTF-16, UTF-32 or cp1252.
-
-        Raise ValueError for a binary file, or for text that seems to use another code page.
-        """
-        with self._open() as file:
-            block = file.read(1 << 20)
-            for mark, encoding in _BYTE_ORDER_MARKS.items():
-                if block.startswith(mark):
-                    return encoding
-            if _BINARY.match(block):
-                raise ValueError(f"{self.path} is not a text file; unpack it, or save it as CSV or .xlsx")
-            if 4 * block.count(0) > len(block):
-                if block[1::2].count(0) > block[::2].count(0):
-                    return "utf-16-le"
-                return "utf-16-be"
-            decoder = codecs.getincrementaldecoder("utf-8")()
-            line_bytes = 0
-            try:
-                while _is_ascii(block, decoder) or decoder.decode(block, final=not block) or block:
-                    if b"\n" in block or b"\r" in block:
-                        line_bytes = 0
-                    else:
-                        line_bytes = line_bytes + len(block)
-                    if line_bytes > LIMITS["line length"].most:  # `blocks` refuses it
-                        break
-                    block = file.read(1 << 20)
-            except UnicodeDecodeError as error:
-                if _NOT_WESTERN.search(block):
-                    raise ValueError(
-                        f"{self.path} is neither UTF-8 nor Western European text; set 'encoding' to its code "
-                        "page: cp1250 (Central European), cp1251 (Cyrillic), cp1253 (Greek), cp932 "
-                        "(Japanese), gbk (Chinese), cp949 (Korean) or another"
-                    ) from error
-                return "cp1252"
-        return "utf-8"
+def read_delimited(path: Path, options: ReadOptions, tail: Tail | None = None) -> Grid:
+    """Detect the format and the header of a CSV or TSV file, and return its unparsed cells, or its `tail`."""
+    file, end = open_text(path, options, tail)
+    reader = _reader_for(file, options, checks_size=tail is None)
+    layout = find_layout(str(path), reader.rows, options)
+    rows_before = 0
+    if end is not None:
+        lines_before, rows_before = end.count_before(layout.first_line, layout.header_line, reader.delimiter)
+        reader = replace(reader, file=end.text, first_line=lines_before + 1)
+    grid = grid_of_body(str(path), layout, reader.rows, options)
+    grid.delimiter = reader.delimiter
+    grid.notes += file.notes
+    grid.rows_before = rows_before
+    return grid
 
 
-def read_delimited(path: Path, options: ReadOptions) -> Grid:
-    """Detect the encoding, delimiter, quoting and header of a CSV or TSV file, and return its
-    unparsed cells.
-    """
-    file = TextFile(path, options.encoding)
+def _reader_for(file: TextFile, options: ReadOptions, *, checks_size: bool) -> _CsvReader:
+    """Detect the delimiter and the quoting of a file."""
+    path = file.path
     with closing(file.lines()) as lines:
         first_lines = list(islice(lines, 100))
-    _check_estimated_size(path, first_lines, options.delimiter)
+    if checks_size:
+        _check_estimated_size(path, first_lines, options.delimiter)
     if len(first_lines) == 1 and len(first_lines[0]) > _BLOCK_CHARACTERS and options.header is None:
         raise ValueError(
             f"{path} is one line of {len(first_lines[0]):,} characters; write a row on each line"
@@ -187,11 +74,7 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
     literal = delimiter == "\t" and any(map(_QUOTATION.search, file.lines_with('"')))
     escaped = not literal and _has_escapes(file, delimiter)
     size = max(_BLOCK_CHARACTERS, sum(map(len, first_lines)))  # a block of a wide table still has many rows
-    reader = _CsvReader(file, delimiter, size, literal=literal, escaped=escaped, stated=bool(sep_line))
-    grid = grid_of_rows(str(path), reader.rows, options, in_blocks=reader.rows)
-    grid.delimiter = delimiter
-    grid.notes += file.notes
-    return grid
+    return _CsvReader(file, delimiter, size, literal, escaped, bool(sep_line), options.skips_bad_lines)
 
 
 def _check_estimated_size(path: Path, first_lines: Sequence[str], delimiter: str | None) -> None:
@@ -214,6 +97,47 @@ def _check_estimated_size(path: Path, first_lines: Sequence[str], delimiter: str
         check_size(str(path), rows, columns, "about ")
 
 
+class _Lines:
+    """The lines of a file that comes in blocks of text. Iterating takes them one by one, for `csv.reader`."""
+
+    def __init__(self, texts: Iterator[str], number: int, *, keeps_back_last: bool) -> None:
+        """With `keeps_back_last`, the `texts` lack a last line that has no line end."""
+        self.texts = self._finished(texts) if keeps_back_last else texts
+        #: the number of the line with which the next row begins
+        self.number = number
+        #: the lines that are read from the file, but not parsed yet
+        self.waiting = deque[str]()
+        #: the lines of the current row
+        self.taken: list[str] = []
+        self.has_unfinished_line = False
+
+    def __iter__(self) -> Iterator[str]:
+        while True:
+            while self.waiting:
+                self.taken.append(self.waiting.popleft())
+                yield self.taken[-1]
+            following = next(self.texts, None)
+            if following is None:
+                return
+            self.waiting.extend(split_lines(following))  # a cell in quotes goes on in the next block
+
+    def skip(self, count: int) -> None:
+        """Remove waiting lines that were parsed in another way."""
+        rest = list(islice(self.waiting, count, None))
+        self.waiting.clear()
+        self.waiting.extend(rest)
+        self.number += count
+
+    def _finished(self, texts: Iterator[str]) -> Iterator[str]:
+        for text in texts:
+            end = max(text.rfind("\n"), text.rfind("\r")) + 1
+            if end:
+                yield text[:end]
+            if end < len(text):
+                self.has_unfinished_line = not text[end:].isspace()
+                return  # the rest of this line may be written by now
+
+
 @dataclass
 class _CsvReader:
     """A reader for a CSV file whose delimiter and quoting are known."""
@@ -228,6 +152,10 @@ class _CsvReader:
     escaped: bool
     #: the first line names the delimiter
     stated: bool
+    #: True if a line with a wrong quote, and a last line without its end, are rows without cells
+    marks_bad_lines: bool
+    #: the number of the first line of `file`
+    first_line: int = 1
 
     def rows(self, body: Body | None = None) -> Generator[Any, None, None]:
         """Yield `(line number, cells)` for each non-empty row of the CSV file.
@@ -236,57 +164,60 @@ class _CsvReader:
         which is faster. Each run is yielded as one `Block` of columns.
         """
         with closing(self.file.blocks(self.size)) as blocks:
-            texts: Iterator[str] = blocks
-            if self.escaped:
-                texts = map(_with_doubled_quotes, blocks)
-            line = 1
-            #: lines that are read from the file, but not parsed yet
-            waiting = deque[str]()
-
-            def lines() -> Iterator[str]:
-                """Yield the buffered lines for `csv.reader`, and refill the buffer from the file when it is
-                empty.
-                """
-                while True:
-                    while waiting:
-                        yield waiting.popleft()
-                    following = next(texts, None)
-                    if following is None:
-                        return
-                    waiting.extend(_split_lines(following))  # a cell in quotes goes on in the next block
-
-            reader = self._build_csv_reader(lines())
-            for text in texts:
-                if body and line == 1 and len(text) < self.size:
+            texts = map(_with_doubled_quotes, blocks) if self.escaped else blocks
+            lines = _Lines(texts, self.first_line, keeps_back_last=self.marks_bad_lines)
+            for text in lines.texts:
+                if body and lines.number == self.first_line and len(text) < self.size:
                     body = body._replace(first=body.first + body.small)
-                if body and line >= body.first:
-                    block = self._parse_block(text, line, body)
-                    if block:
-                        yield block
-                        line = block.lines.stop
-                        continue
-                waiting.extend(_split_lines(text))
-                step = len(waiting) // _SLICES_PER_BLOCK + 1
-                slow_until_line = line
-                size = len(waiting) if body and line < body.first else step  # the rest is not tried yet
-                while waiting:
-                    if body and line >= max(body.first, slow_until_line):
-                        next_lines = list(islice(waiting, size))
-                        size = step
-                        block = self._parse_block("".join(next_lines), line, body)
-                        if block:
-                            yield block
-                            line = block.lines.stop
-                            rest = list(islice(waiting, len(next_lines), None))
-                            waiting.clear()
-                            waiting.extend(rest)
-                            continue
-                        slow_until_line = line + step
-                    before = reader.line_num
-                    cells = self._next_row(reader, line)
-                    if cells:
-                        yield line, cells
-                    line += reader.line_num - before
+                block = (
+                    self._parse_block(text, lines.number, body)
+                    if body and lines.number >= body.first
+                    else None
+                )
+                if block:
+                    yield block
+                    lines.number = block.lines.stop
+                else:
+                    lines.waiting.extend(split_lines(text))
+                    yield from self._waiting_rows(lines, body)
+            if lines.has_unfinished_line:
+                yield lines.number, []
+
+    def _waiting_rows(self, lines: _Lines, body: Body | None) -> Iterator[Any]:
+        """Yield the rows of the waiting lines: as a `Block` for each regular slice, and else one by one."""
+        waiting = lines.waiting
+        reader = self._build_csv_reader(iter(lines))
+        step = len(waiting) // _SLICES_PER_BLOCK + 1
+        slow_until_line = lines.number
+        size = len(waiting) if body and lines.number < body.first else step  # the rest is not tried yet
+        while waiting:
+            line = lines.number
+            if body and line >= max(body.first, slow_until_line):
+                next_lines = list(islice(waiting, size))
+                size = step
+                block = self._parse_block("".join(next_lines), line, body)
+                if block:
+                    yield block
+                    lines.skip(len(next_lines))
+                    continue
+                slow_until_line = line + step
+            lines.taken.clear()
+            try:
+                cells = self._next_row(reader, line)
+            except csv.Error as error:
+                if not self.marks_bad_lines:
+                    raise ValueError(
+                        f"line {line} of {self.file.path} has a wrong quote ({error}); put the cell in "
+                        'quotes, and write "" for a quote inside it'
+                    ) from error
+                yield line, []
+                waiting.extendleft(reversed(lines.taken[1:]))  # the open quote has swallowed them
+                lines.number += 1
+                reader = self._build_csv_reader(iter(lines))
+                continue
+            if cells:
+                yield line, cells
+            lines.number += len(lines.taken)
 
     def _parse_block(self, text: str, first_line: int, body: Body) -> Block | None:
         """Parse the CSV lines in `text` at once into columns, or return None if they must be read one by one.
@@ -316,33 +247,14 @@ class _CsvReader:
     def _next_row(self, reader: Any, line_number: int) -> list[str] | None:
         """Return the stripped cells of the next row of a `csv.reader`.
 
-        Return None for an empty row, a Markdown code fence or a `sep=` line. Raise ValueError for a
+        Return None for an empty row, a Markdown code fence or a `sep=` line. Raise `csv.Error` for a
         misplaced quote.
         """
-        try:
-            cells = list(map(str.strip, next(reader)))
-        except csv.Error as error:
-            raise ValueError(
-                f"line {line_number} of {self.file.path} has a wrong quote ({error}); put the cell in "
-                'quotes, and write "" for a quote inside it'
-            ) from error
+        cells = list(map(str.strip, next(reader)))
         is_code_fence = len(cells) == 1 and cells[0].startswith("```")
         if any(cells) and not is_code_fence and not (self.stated and line_number == 1):
             return cells
         return None
-
-
-def _is_ascii(block: bytes, decoder: codecs.IncrementalDecoder) -> bool:
-    """Return True if a block is non-empty ASCII, and the UTF-8 `decoder` is not in the middle of a character.
-
-    Such a block is valid UTF-8, and this test is faster than decoding it.
-    """
-    return bool(block) and block.isascii() and not decoder.getstate()[0]
-
-
-def _split_lines(text: str) -> Iterator[str]:
-    """Iterate over the lines of a text, each with its original line ending."""
-    return io.StringIO(text, newline="")
 
 
 def _has_escapes(file: TextFile, delimiter: str) -> bool:

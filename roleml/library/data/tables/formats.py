@@ -10,6 +10,7 @@ import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from decimal import Decimal
+from functools import partial
 from itertools import compress, islice, repeat, takewhile
 from pathlib import Path
 from typing import Any
@@ -21,7 +22,8 @@ from roleml.library.data.common.options import ReadOptions, columns_named, liste
 from roleml.library.data.common.progress import Progress
 from roleml.library.data.common.reader_tools import Array, SpooledArray, extra
 from roleml.library.data.common.strings import key_of, name_of, some
-from roleml.library.data.tables.delimited import TextFile, read_delimited
+from roleml.library.data.tables.delimited import read_delimited
+from roleml.library.data.tables.file_ends import Tail, open_text
 from roleml.library.data.tables.grid import (
     Chunk,
     Grid,
@@ -74,14 +76,24 @@ def has_images(path: Path) -> bool:
     return bool(re.search(rb'"_type": ?"Image"', metadata))
 
 
-def grid_of(table: Any, options: ReadOptions) -> Grid:
+def is_text_log(table: Any) -> bool:
+    """Return True for a file with a row on each line, whose end can be read alone."""
+    if not isinstance(table, Path) or suffix_of(table) == ".json":
+        return False
+    return FORMATS.get(suffix_of(table)) not in (_read_parquet, _read_workbook)
+
+
+def grid_of(table: Any, options: ReadOptions, tail: Tail | None = None) -> Grid:
     """Open a table file, a data frame or a list of dicts, and return its column names and unparsed cells.
+
+    `tail` asks for only the last rows, and needs a table that `is_text_log`.
 
     Raises:
         ValueError: the file does not have the format of its suffix.
     """
     if isinstance(table, Path):
-        return FORMATS.get(suffix_of(table), read_delimited)(table, options)
+        read = FORMATS.get(suffix_of(table), read_delimited)
+        return read(table, options) if tail is None else read(table, options, tail)
     if isinstance(table, list):
         return _read_records("the table", lambda: enumerate(table, 1))
     return _read_frame(table, options)
@@ -336,28 +348,36 @@ def _read_records(name: str, records: Callable[[], Records]) -> Grid:
     return Grid(name, unique_names(names), chunks)
 
 
-def _read_json(path: Path, options: ReadOptions) -> Grid:
+def _read_json(path: Path, options: ReadOptions, tail: Tail | None = None) -> Grid:
     """Return the column names and cells of a JSON or JSON Lines file."""
-    file = TextFile(path, options.encoding)
-    grid = _read_records(str(path), lambda: json_records(file))
+    file, end = open_text(path, options, tail)
+    torn_lines: dict[int, bool] = {}
+    records = partial(json_records, torn_lines=torn_lines if options.skips_bad_lines else None)
+    if end is None:
+        grid = _read_records(str(path), partial(records, file))
+    else:
+        lines_before, rows_before = end.count_before(1, None, ",")
+        grid = _read_records(str(path), partial(records, end.text, first_line=lines_before + 1))
+        grid.rows_before = rows_before
+    grid.torn_lines = torn_lines
     grid.notes += file.notes
     return grid
 
 
-def _read_text_file(path: Path, options: ReadOptions) -> Grid:
+def _read_text_file(path: Path, options: ReadOptions, tail: Tail | None = None) -> Grid:
     """Read a `.txt` or `.md` file as a table with the single column "text", and a row for each line.
 
     Read it as CSV instead if `target` or `delimiter` is set, if most lines have tabs, as in Excel's
     "Unicode text", or if a trained model needs its columns.
     """
-    file = TextFile(path, options.encoding)
+    file, _ = open_text(path, options, tail)
     with closing(file.lines()) as lines:
         first_lines = list(islice(filter(str.strip, lines), 20))
     has_tabs = 2 * sum("\t" in line.strip() for line in first_lines) > len(first_lines)
     if options.target or options.delimiter or (has_tabs and options.task != "text"):
-        return read_delimited(path, options)
+        return read_delimited(path, options, tail)
     if first_lines and _is_table_for_model(first_lines[0], options):
-        return read_delimited(path, options)
+        return read_delimited(path, options, tail)
 
     def records() -> Records:
         """Yield `(line number, {"text": line})` for each non-blank line of the file."""
@@ -460,7 +480,7 @@ def _read_workbook(path: Path, options: ReadOptions) -> Grid:
 
 
 #: the reader for each suffix
-FORMATS: dict[str, Callable[[Path, ReadOptions], Grid]] = {
+FORMATS: dict[str, Callable[..., Grid]] = {
     **dict.fromkeys((".csv", ".tsv", ".tab"), read_delimited),
     **dict.fromkeys((".jsonl", ".ndjson", ".json"), _read_json),
     **dict.fromkeys((".parquet", ".pq"), _read_parquet),

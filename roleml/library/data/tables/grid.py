@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
-from itertools import groupby, islice
+from itertools import dropwhile, groupby, islice
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -26,6 +26,22 @@ Row = tuple[int, list[str]]
 Rows = Generator[Row, None, None]
 #: the numbers of some lines, and their cells by column: strings, `Cells`, or an array of numbers
 Chunk = tuple[Sequence[int], Sequence[Any]]
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The rows of a file that the options `bad_lines` and `latest` have left."""
+
+    #: the number of each row in its file, from 0. Bad lines count as rows.
+    numbers: Array
+    #: the number of bad lines after the last row
+    bad_lines_at_end: int = 0
+    #: the place of the file in its log, from the oldest, if the written order has chosen the latest rows
+    rank: int | None = None
+    #: True if that log has earlier rows, which were left out
+    has_earlier_rows: bool = False
+    #: the order of day and month in the log's times, which only other rows may have shown
+    date_order: str | None = None
 
 
 @dataclass
@@ -47,6 +63,13 @@ class Grid:
     index: list[int] = field(default_factory=list)
     #: the columns that the rules of a site have removed
     withheld: list[str] = field(default_factory=list)
+    #: With `bad_lines: skip`, `chunks` yields an empty row for each torn line, and records its number here.
+    #: The value is True if a run without that option could read the line.
+    torn_lines: dict[int, bool] = field(default_factory=dict)
+    #: the number of rows that come before those of `chunks`, if only the end of a file is read
+    rows_before: int = 0
+    #: None if `chunks` yields all rows of the file
+    selection: Selection | None = None
 
     def note(self, text: str) -> None:
         """Record a note for the user about this table, prefixed with its name, unless it is
@@ -134,64 +157,95 @@ def unique_names(cells: Iterable[object]) -> list[str]:
     return list(names)
 
 
-def grid_of_rows(
-    name: str,
-    rows: Callable[[], Rows],
-    options: ReadOptions,
-    *,
-    in_blocks: Callable[[Body], Generator[Row | Block, None, None]] | None = None,
-) -> Grid:
-    """Find the header and the data in the rows of a CSV file or sheet, skipping titles and totals.
+class Layout(NamedTuple):
+    """The header of a CSV file or sheet, and the line on which its data begin."""
 
-    Each call of `rows` yields `(line number, cells)` for the non-empty rows. `in_blocks` is a faster
-    variant that may join many data rows into one block. `name` names the file in messages.
+    cells: list[str]
+    #: None for a table without a header, whose `cells` are numbers
+    header_line: int | None
+    #: the first line after the header, its titles and its units
+    first_line: int
+    #: the first line from there on that is not empty
+    first_row_line: int
+    notes: list[str]
+
+
+def grid_of_rows(name: str, rows: Callable[[], Rows], options: ReadOptions) -> Grid:
+    """Find the header and the data in the rows of a sheet. See `find_layout` for the arguments."""
+    return grid_of_body(name, find_layout(name, rows, options), lambda _: rows(), options)
+
+
+def find_layout(name: str, rows: Callable[[], Rows], options: ReadOptions) -> Layout:
+    """Find the header in the first rows of a CSV file or sheet, skipping titles.
+
+    Each call of `rows` yields `(line number, cells)` for the non-empty rows. `name` names the file in
+    messages.
 
     Raises:
         ValueError: the file is empty, or lacks the line of the option `header`.
     """
     with closing(rows()) as reading:
-        first_rows = list(islice(reading, 100 + (options.header or 0)))
+        first_rows = [row for row in islice(reading, 100 + (options.header or 0)) if row[1]]
     if not first_rows:
         raise ValueError(f"{name} is empty")
     header, begin = _find_header(first_rows, options)
     if header is None and options.header:
         raise option_error("header", f"is {options.header}, but that line of {name} is empty")
     if header is None:
+        header_line = None
         cells = [str(number + 1) for number in range(len(first_rows[begin][1]))]
     else:
-        cells = first_rows[header][1]
-    has_row_names = header is not None and _has_unnamed_row_labels(cells, first_rows[begin:])
-    if has_row_names:
+        header_line, cells = first_rows[header]
+    notes = []
+    if header is not None and _has_unnamed_row_labels(cells, first_rows[begin:]):
         cells = ["", *cells]
+        notes.append(
+            "the header is one cell shorter than the rows, so each row's first cell is read as the row name"
+        )
+    if header is None and options.header is None:
+        notes.append(
+            "there is no header, so the columns are named 1, 2 and so on. If there is one, set 'header'"
+        )
+    if begin > (header is not None) and options.header is None and begin < len(first_rows):
+        notes.append(f"the data rows start on line {first_rows[begin][0]}. If that is wrong, set 'header'")
+    first_line = first_rows[begin - 1][0] + 1 if begin else 1
+    return Layout(cells, header_line, first_line, first_rows[min(begin, len(first_rows) - 1)][0], notes)
+
+
+def grid_of_body(
+    name: str,
+    layout: Layout,
+    rows: Callable[[Body], Generator[Any, None, None]],
+    options: ReadOptions,
+) -> Grid:
+    """Return the data rows of a CSV file or sheet, without its totals.
+
+    Each call of `rows` yields `(line number, cells)` for the non-empty rows. It may join many data rows into
+    one `Block`. A row without any cells stands for a torn line.
+    """
+
+    def is_above_data(row: Row | Block) -> bool:
+        return not isinstance(row, Block) and row[0] < layout.first_line
 
     def chunks() -> Iterator[Chunk]:
-        """Read the file's data rows from the start, and yield `(line numbers, columns)` for each chunk of
-        rows.
-        """
-        size = chunk_rows(len(cells))
-        names = None if header is None else cells
-        first = first_rows[min(begin, len(first_rows) - 1)][0] + size // 5
-        body = Body(first, size - size // 5, len(cells), names)
-        reading = in_blocks(body) if in_blocks else rows()
-        with closing(reading):
+        """Read the data rows from the start, and yield `(line numbers, columns)` for each chunk of rows."""
+        size = chunk_rows(len(layout.cells))
+        header = None if layout.header_line is None else layout.cells
+        body = Body(layout.first_row_line + size // 5, size - size // 5, len(layout.cells), header)
+        with closing(rows(body)) as reading:
+            items: Iterator[Row | Block] = dropwhile(is_above_data, reading)
+            if options.skips_bad_lines:
+                items = _with_torn_lines_emptied(items, grid)
             group: Any
-            for kind, group in groupby(_data_rows(islice(reading, begin, None), names, grid), type):
+            for kind, group in groupby(_data_rows(items, header, grid), type):
                 if kind is Block:
                     yield from ((each.lines, each.columns) for each in group)
                 while block := list(islice(group, size)):
                     yield [line for line, _ in block], list(zip(*(row for _, row in block), strict=True))
 
-    grid = Grid(name, unique_names(cells), chunks)
-    if has_row_names:
-        grid.note(
-            "the header is one cell shorter than the rows, so each row's first cell is read as the row name"
-        )
-    if header is None and options.header is None:
-        grid.note(
-            "there is no header, so the columns are named 1, 2 and so on. If there is one, set 'header'"
-        )
-    if begin > (header is not None) and options.header is None and begin < len(first_rows):
-        grid.note(f"the data rows start on line {first_rows[begin][0]}. If that is wrong, set 'header'")
+    grid = Grid(name, unique_names(layout.cells), chunks)
+    for note in layout.notes:
+        grid.note(note)
     return grid
 
 
@@ -309,6 +363,20 @@ def _has_unnamed_row_labels(header: list[str], rows: Sequence[Row]) -> bool:
     return longer and len({cells[0] for _, cells in rows}) == len(rows) > 2
 
 
+def _with_torn_lines_emptied(rows: Iterable[Row | Block], grid: Grid) -> Iterator[Row | Block]:
+    """Replace each row with too few or too many cells by empty cells, and record it in `grid.torn_lines`."""
+    width = len(grid.names)
+    for item in rows:
+        if not isinstance(item, Block):
+            line, cells = item
+            is_comment = bool(cells) and cells[0].startswith("#")
+            is_long = any(cells[width:])
+            if is_long or (len(cells) < width and not is_comment):
+                grid.torn_lines[line] = not is_long
+                item = (line, [""] * width)
+        yield item
+
+
 def _data_rows(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> Iterator[Row | Block]:
     """Yield a table's data rows, padded to its width, without repeated headers, comments and closing totals.
 
@@ -332,7 +400,8 @@ def _data_rows(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid
         if any(cells[width:]):
             raise ValueError(
                 f"line {line} of {grid.name} has {len(cells)} cells, and the table has {width} columns; put "
-                f"cells that contain {grid.delimiter!r} in quotes, or set 'delimiter' or 'header'"
+                f"cells that contain {grid.delimiter!r} in quotes, or set 'delimiter' or 'header'. "
+                "For a log with torn lines, write 'bad_lines: skip'"
             )
         if cells == header or (len(cells) < width and cells[0].startswith("#")):
             continue

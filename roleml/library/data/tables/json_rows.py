@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing
 from typing import Any
 
-from roleml.library.data.tables.delimited import TextFile
+from roleml.library.data.tables.text_file import TextFile
 
 #: the number of each row, and its values by column
 Records = Iterator[tuple[int, Mapping[str, Any]]]
@@ -27,18 +27,28 @@ def flatten_record(record: Mapping[str, Any], prefix: str = "") -> dict[str, Any
     return columns
 
 
-def json_records(file: TextFile) -> Records:
+def json_records(file: TextFile, torn_lines: dict[int, bool] | None = None, first_line: int = 1) -> Records:
     """Yield `(row number, dict)` for each row of a JSON or JSON Lines file.
 
-    Raise ValueError if the file is not JSON, or if a row is not an object.
+    Args:
+        torn_lines: with `bad_lines: skip`, the place for `Grid.torn_lines`.
+        first_line: the number of the first line of `file`.
+
+    Raises:
+        ValueError: the file is not JSON, or a row is not an object.
     """
     with closing(file.lines()) as lines:
         is_one_line = ".json" in file.path.suffixes and sum(1 for text in lines if text.strip()) == 1
+    is_log = torn_lines is not None and first_line > 1
     with closing(file.lines()) as lines:
-        for number, text in enumerate(lines, 1):
+        for number, text in enumerate(lines, first_line):
             if not text.strip() or text.startswith("```"):
                 continue
             is_document = is_one_line or text.lstrip().startswith("[") or text.strip() == "{"
+            if torn_lines is not None and (is_log or not is_document):
+                is_log = True
+                yield number, _record_or_torn(text, number, torn_lines)
+                continue
             if is_document:
                 text += "".join(lines)
             try:
@@ -53,6 +63,18 @@ def json_records(file: TextFile) -> Records:
                 if not isinstance(record, dict):
                     raise ValueError(f"row {line} of {file.path} is not a JSON object")  # noqa: TRY004
                 yield line, record
+
+
+def _record_or_torn(text: str, line: int, torn_lines: dict[int, bool]) -> Mapping[str, Any]:
+    """Return the object on a whole line. Any other line gives `{}`, and is added to `torn_lines`."""
+    try:
+        record = json.loads(text)
+    except json.JSONDecodeError:
+        record = None
+    if isinstance(record, dict) and text.endswith(("\n", "\r")):
+        return record
+    torn_lines[line] = isinstance(record, dict)
+    return {}
 
 
 def _document_rows(document: Any) -> list[Any]:

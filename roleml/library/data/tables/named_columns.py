@@ -16,6 +16,9 @@ from roleml.library.data.tables.table import unify_column_names
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
+#: the names of a column that may assign each row to a split
+SPLIT_NAMES = ("split", "part", "set", "subset")
+
 
 class Header:
     """The column names of some grids. Creating it renames their columns, so that all spell them alike.
@@ -168,7 +171,7 @@ class NeededColumns:
 def find_needed_columns(header: Header, named: NamedColumns, options: ReadOptions) -> NeededColumns:
     """Choose the columns to read. Raise ValueError if `ignore` names an absent column, or an input."""
     names = header.names
-    splits = [name for name in names if key_of(name) in ("split", "part", "set", "subset")]
+    splits = [name for name in names if key_of(name) in SPLIT_NAMES]
     withheld = {key_of(name) for grid in header.grids for name in grid.withheld} - set(map(key_of, names))
     to_ignore = [name for name in listed(options.ignore) if key_of(name) not in withheld]
     ignored = set() if _schema_kinds(options) else set(header.resolve("ignore", to_ignore))

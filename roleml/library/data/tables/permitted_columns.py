@@ -10,19 +10,20 @@ from typing import Any
 from roleml.library.data.common.options import ReadOptions, columns_named, schema_columns
 from roleml.library.data.common.reader_tools import Piece
 from roleml.library.data.common.strings import key_of
+from roleml.library.data.tables.file_ends import Tail
 from roleml.library.data.tables.formats import grid_of
 from roleml.library.data.tables.grid import Grid
 from roleml.library.floors import floors, headings
 
 
-def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
+def permitted_grid(piece: Piece, options: ReadOptions, tail: Tail | None = None) -> Grid:
     """Open the table in `piece`, and return its cells without the columns that the site's privacy rules
     forbid.
 
     Raises:
         ValueError: an option turns cells into the names of columns, or no column is left.
     """
-    grid = grid_of(piece.content, options)
+    grid = grid_of(piece.content, options, tail)
     site = floors()
     if not isinstance(piece.content, Path):
         return grid
@@ -30,7 +31,7 @@ def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
     if (
         site.active
         and default_options != options
-        and grid.names != grid_of(piece.content, default_options).names
+        and grid.names != grid_of(piece.content, default_options, tail).names
     ):
         raise ValueError(
             "its rules let no run choose the names of the columns; remove 'header', 'delimiter' and "

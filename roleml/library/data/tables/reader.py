@@ -23,6 +23,7 @@ from roleml.library.data.tables.column_guesses import (
     lists_image_files,
 )
 from roleml.library.data.tables.group_columns import groups_in, only_date_column, times_in
+from roleml.library.data.tables.logs import open_grids
 from roleml.library.data.tables.named_columns import (
     Header,
     NamedColumns,
@@ -32,9 +33,8 @@ from roleml.library.data.tables.named_columns import (
     fixed_kinds,
     is_language_task,
 )
-from roleml.library.data.tables.permitted_columns import permitted_grid
 from roleml.library.data.tables.renaming import rename_hints
-from roleml.library.data.tables.site_identifiers import withheld_identifiers
+from roleml.library.data.tables.site_identifiers import suspects_in_earlier_rows, withheld_identifiers
 from roleml.library.data.tables.table import Table
 from roleml.library.data.tables.table_source import TableSource
 from roleml.library.data.tables.text_columns import (
@@ -76,7 +76,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
 def _read_in_stages(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     """Read the tables once. Raise `_ReadAgainError` if a guess adds to the options."""
     # 1. Open the files, and match their columns with the options.
-    header = Header([permitted_grid(piece, options) for piece in pieces], options)
+    header = Header(open_grids(pieces, options), options)
     named = find_named_columns(header, pieces, options)
     kinds = fixed_kinds(header, named, options)
     needed = find_needed_columns(header, named, options)
@@ -91,7 +91,7 @@ def _read_in_stages(pieces: Sequence[Piece], options: ReadOptions) -> Source:
 
     # 3. Set the columns aside that arrange the rows, or that a site withholds.
     named = _arrange_rows(source, named, needed, options)
-    source.structure += _withheld_columns(source, pieces, header, named)
+    source.structure += _withheld_columns(source, pieces, header, named, options)
     if options.valid:  # only now, so that no range can disguise an identifier
         table.drop_invalid_values(options.valid)
         source.take = table.rows.__getitem__
@@ -131,13 +131,19 @@ def _arrange_rows(
 
 
 def _withheld_columns(
-    source: TableSource, pieces: Sequence[Piece], header: Header, named: NamedColumns
+    source: TableSource, pieces: Sequence[Piece], header: Header, named: NamedColumns, options: ReadOptions
 ) -> list[str]:
     """Return the columns that the run could read, and that the site keeps from it as identifiers."""
     required = {*named.inputs, *named.target, *named.by, *named.time, *named.marks}
     readable = source.table.columns.keys() - (set(source.structure) - required) - set(named.files)
     headings = {name: written for name, written in header.written_names.items() if name in readable}
-    return withheld_identifiers(source.table, pieces, headings, required)
+    table = source.table
+    suspects = suspects_in_earlier_rows(table, pieces, headings, labels=named.target + named.marks)
+    if not suspects:
+        return withheld_identifiers(table, pieces, headings, required)
+    all_rows = replace(options, latest=None)
+    whole = Table(Header(open_grids(pieces, all_rows), all_rows).grids, suspects, suspects, all_rows)
+    return withheld_identifiers(whole, pieces, {name: headings[name] for name in suspects}, required)
 
 
 def _guess_files_or_text(
@@ -174,7 +180,7 @@ def _choose_target(
         types = {**(options.types or {}), **dict.fromkeys(months, "category")}
         raise _ReadAgainError(replace(options, types=types))
     source.target = target
-    source.labels = _target_values(table, target)
+    source.labels = target_values(table, target)
     if len(target) == 1:
         source.classes = table.grids[0].categories.get(target[0])
 
@@ -274,7 +280,7 @@ def _assign_clients_and_splits(
             source.warnings.append(f"rows with no {name!r} were dropped ({lacks_client.sum():,} in total)")
 
 
-def _target_values(table: Table, target: list[str]) -> Array | None:
+def target_values(table: Table, target: list[str]) -> Array | None:
     """Return the values of the `target` columns, or None if there are none.
 
     Several columns are stacked into a numeric matrix, with yes and no as 1 and 0.

@@ -73,6 +73,32 @@ def withheld_identifiers(
     return withheld
 
 
+def suspects_in_earlier_rows(
+    table: Table, pieces: Sequence[Piece], headings: Mapping[str, str], labels: Collection[str]
+) -> dict[str, str]:
+    """Return the columns, with types, that a site must judge in whole files, if `table` has their ends.
+
+    An identifier looks like a category in a few rows. If the inputs are all numbers, and no column is named
+    like an identifier, the files are not read again for the `labels` alone.
+    """
+    is_partial = any(grid.selection and grid.selection.has_earlier_rows for grid in table.grids)
+    if not (is_partial and floors().withholds_identifiers):
+        return {}
+    allowed = set(map(key_of, _allowed_columns(pieces)))
+    kinds = {
+        name: table.columns[name].kind for name, heading in headings.items() if key_of(heading) not in allowed
+    }
+    named = {name for name, kind in kinds.items() if kind != "vector" and is_identifier_name(headings[name])}
+    words = {name for name, kind in kinds.items() if kind in ("category", "text")}
+    if not named and words <= set(labels):
+        return {}
+    return {
+        name: "text" if kind == "text" else "category"
+        for name, kind in kinds.items()
+        if name in named | words
+    }
+
+
 def _allowed_columns(pieces: Sequence[Piece]) -> Iterator[str]:
     """Yield the columns that the owner has allowed by name, under `allow_identifiers` or `only`."""
     yield from floors().allowed_identifiers

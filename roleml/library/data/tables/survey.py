@@ -194,6 +194,9 @@ class ColumnSurvey:
         proven = [style for style in choices if style in self.styles] or [
             style for style in choices if style in of_file
         ]
+        of_log = self.grid.selection and self.grid.selection.date_order
+        if kind == "date" and of_log and not proven:
+            proven = [of_log]
         delimiter = self.grid.delimiter
         configured = getattr(self._options, option)
         trained_style = (trained or {}).get(option)
@@ -316,10 +319,11 @@ class ColumnSurvey:
             values = [np.nan if value is None else value for value in values]
         if None in values:
             at = places[values.index(None)]
+            if_torn = ". For a log with torn lines, write 'bad_lines: skip'" if kind == "date" else ""
             raise ValueError(
                 f"line {lines[int(np.argmax(cells.codes == at))]} of {self.grid.name} has "
                 f"{cells.words[at]!r} in the column {self.name!r}, which is not a {kind}; correct it, list "
-                f"it in 'missing', or write 'types: {{{self.name}: category}}'"
+                f"it in 'missing', or write 'types: {{{self.name}: category}}'{if_torn}"
             )
         result[places] = values
         return result

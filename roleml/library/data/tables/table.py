@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import copy
 import math
 import pickle
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -100,6 +101,9 @@ class Table:
             if not misparsed:
                 break
             string_columns |= misparsed
+        numbers = [grid.selection.numbers for grid in grids if grid.selection is not None]
+        #: the number of each row in its file, or None if the table has all rows
+        self._numbers = np.concatenate(numbers) if numbers else None
         self._width = sum(math.prod(column.shape) for column in self.columns.values())
         with SpooledArray() as rows, SpooledArray() as texts:
             for file in surveys:
@@ -127,6 +131,28 @@ class Table:
                 [self.texts[begin:end].tobytes().decode() or None for begin, end in spans], object
             )
         return values
+
+    def places_in_files(self, rows: Array) -> tuple[Array, Array]:
+        """Return the number of each row's file, and the row's number in that file, both from 0."""
+        begins = np.cumsum([0, *self.sizes])
+        files = np.searchsorted(begins, rows, side="right") - 1
+        return files, rows - begins[files] if self._numbers is None else self._numbers[rows]
+
+    def with_rows(self, origins: Array, values: Array) -> Table:
+        """Return a table whose `rows` are `values`. Each takes the place of a row in the sorted `origins`."""
+        table = copy.copy(self)
+        files, table._numbers = self.places_in_files(origins)
+        table.sizes = np.bincount(files, minlength=len(self.sizes)).tolist()
+        table.rows = values
+        table.columns = {}
+        for name, column in self.columns.items():
+            cells = values[:, column.at]
+            is_filled = ~np.isnan(cells)
+            table.columns[name] = column = replace(column, filled=int(np.count_nonzero(is_filled)))
+            if column.kind == "category":  # a category of other rows must not become an input
+                codes, cells[is_filled] = np.unique(cells[is_filled], return_inverse=True)
+                column.categories = [column.categories[int(code)] for code in codes]
+        return table
 
     def drop_invalid_values(self, ranges: Ranges) -> None:
         """Replace `rows` by a copy in which the values outside their columns' ranges are missing."""

@@ -1,0 +1,126 @@
+"""The option `latest`: the latest readings of each series, and in `predict` the latest answers.
+
+`tables/logs.py` reads only the end of a log. Here, the rows are sorted, whichever way they were read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import numpy as np
+
+from roleml.library.data.common.reader_tools import LEFT_OUT, Array
+from roleml.library.data.series.timeline import spans
+from roleml.library.data.series.window_source import WindowSource, places_in_files
+from roleml.library.data.tables.bad_lines import MIN_LINES_READ
+from roleml.library.data.tables.grid import Selection
+
+#: `predict` looks back so many windows for the last value of a column.
+LOOK_BACK_WINDOWS = 10
+#: Among so many rows, a few may have a wrong time.
+_FIRST_ROWS = 9
+
+
+def keep_latest(windows: WindowSource, count: int) -> WindowSource:
+    """Return a source with the last `count` rows of each series. Splits that the data define count apart."""
+    is_kept = np.zeros(len(windows.series), bool)
+    for span in spans(windows.series):
+        parts = windows.row_parts[span]
+        for part in np.unique(parts):
+            is_kept[span.start + np.flatnonzero(parts == part)[-count:]] = True
+    positions = np.flatnonzero(is_kept)
+    if is_kept.all():
+        return windows
+    return windows.with_rows(positions, windows.table.rows[windows.order[positions]])
+
+
+def selection_at(windows: WindowSource, position: int) -> Selection | None:
+    """Return the choice of rows in the file that has a position, or None if all its rows were read."""
+    files, _ = places_in_files(windows, np.array([position]))
+    return windows.table.grids[int(files[0])].selection
+
+
+def written_order(windows: WindowSource, span: slice) -> Array:
+    """Return the positions of a series' readings in the order in which they were written.
+
+    If its files were read whole, their order is unknown, and only the latest one counts.
+    """
+    positions = np.arange(span.start, span.stop)
+    if windows.is_empty is not None:
+        positions = positions[~windows.is_empty[span]]
+    files, rows = places_in_files(windows, positions)
+    if not is_end_of_log(windows, span):
+        in_latest = files == files[-1]
+        return np.asarray(positions[in_latest][np.argsort(rows[in_latest])])
+    ranks = np.array([grid.selection and grid.selection.rank for grid in windows.table.grids])
+    return np.asarray(positions[np.lexsort((rows, ranks[files]))])
+
+
+def is_end_of_log(windows: WindowSource, span: slice) -> bool:
+    """Return True if the written order has chosen the rows of a series."""
+    selection = selection_at(windows, span.start)
+    return selection is not None and selection.rank is not None
+
+
+def asked_positions(windows: WindowSource, span: slice, count: int, step: float | None) -> slice:
+    """Return the latest `count` rows of a series, or its latest steps of this length."""
+    last = int(written_order(windows, span)[-1]) if is_end_of_log(windows, span) else span.stop - 1
+    if step is None or windows.times is None:
+        return slice(max(span.start, last + 1 - count), last + 1)
+    earliest = windows.times[last] - (count - 0.5) * step
+    return slice(span.start + int(np.searchsorted(windows.times[span], earliest)), last + 1)
+
+
+def read_far_enough(
+    read: Callable[[int], WindowSource], count: int, step_of: Callable[[WindowSource], float | None]
+) -> WindowSource:
+    """Read as many of the latest rows as the windows of `count` answers need.
+
+    Args:
+        read: reads so many of the latest rows of each log.
+        step_of: returns the length of a source's steps, or None without `resample`.
+    """
+    readings = count + MIN_LINES_READ
+    while True:
+        windows = read(readings)
+        asked = [
+            (span, asked_positions(windows, span, count, step_of(windows))) for span in spans(windows.series)
+        ]
+        if not any(_needs_earlier_rows(windows, span, each.start) for span, each in asked):
+            return windows
+        readings *= 4
+
+
+def _needs_earlier_rows(windows: WindowSource, span: slice, first_asked: int) -> bool:
+    rows_before = _rows_before_window(windows, span, first_asked)
+    if rows_before is None or rows_before >= LOOK_BACK_WINDOWS * windows.window:
+        return False
+    return rows_before < 0 or bool(columns_beyond_reach(windows, span, first_asked))
+
+
+def _rows_before_window(windows: WindowSource, span: slice, end: int) -> int | None:
+    """Count the rows that were read before the window up to `end`. Return None if the log has no others."""
+    selection = selection_at(windows, span.start)
+    if selection is None or not selection.has_earlier_rows:
+        return None
+    # The step of the first reading may have earlier ones.
+    begin = int(np.median(written_order(windows, span)[:_FIRST_ROWS])) + 1
+    return end + 1 - windows.window - begin
+
+
+def columns_beyond_reach(windows: WindowSource, span: slice, first_asked: int) -> list[str]:
+    """Return the inputs whose value at the start of the first asked window is in rows that were not read."""
+    rows_before = _rows_before_window(windows, span, first_asked)
+    if rows_before is None or rows_before < 0:
+        return []
+    start = first_asked + 1 - windows.window
+    rows = windows.table.rows[windows.order[start - rows_before : start + 1]]
+    return [name for name in windows.inputs if np.isnan(rows[:, windows.table.columns[name].at]).all()]
+
+
+def keep_asked_windows(windows: WindowSource, asked: list[slice]) -> None:
+    """Leave out all windows that do not end at one of these positions."""
+    is_asked = np.zeros(len(windows.parts), bool)
+    for positions in asked:
+        is_asked[positions] = True
+    windows.parts[~is_asked] = LEFT_OUT

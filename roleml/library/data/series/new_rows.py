@@ -1,0 +1,183 @@
+"""The windows of new rows for `predict`, and the warnings about the latest answer of each series.
+
+An application calls `predict` for months, so these warnings come on each call.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from functools import partial
+from numbers import Integral
+from typing import Any
+
+import numpy as np
+
+from roleml.core.advisories import advisory
+from roleml.library.data.common.options import DataOptions
+from roleml.library.data.common.reader_tools import LEFT_OUT
+from roleml.library.data.common.strings import some
+from roleml.library.data.series import latest
+from roleml.library.data.series.breaks import explain_last_break
+from roleml.library.data.series.cutting import find_breaks, require_windows
+from roleml.library.data.series.resampling import step_length
+from roleml.library.data.series.timeline import Steps, spans
+from roleml.library.data.series.usual_steps import UsualSteps, format_step, steps_between
+from roleml.library.data.series.window_source import WindowSource
+from roleml.shared.errors import option_error
+from roleml.shared.units import counted
+
+logger = logging.getLogger("roleml.data")
+
+#: With a larger share of rising times, a table is in the order in which it was written.
+_RISING_SHARE = 0.9
+
+
+@dataclass(frozen=True)
+class LatestRows:
+    """New samples, of which only the latest `count` rows or steps of each series need an answer."""
+
+    samples: Any
+    count: int
+
+
+def with_latest(samples: Any, count: object, *, has_windows: bool) -> Any:
+    """Return the samples for the argument `latest` of `predict`. Raise ValueError if that is invalid."""
+    if count is None:
+        return samples
+    if isinstance(count, bool) or not isinstance(count, Integral) or int(count) < 0:
+        raise option_error("latest", f"is {count!r}; write the number of latest rows that need an answer")
+    if count and not has_windows:
+        raise option_error("latest", "is for a model that was trained with 'window'; remove it")
+    return LatestRows(samples, int(count)) if count else samples
+
+
+def read_new_windows(
+    read: Callable[[DataOptions], WindowSource], options: DataOptions, count: int, trained: UsualSteps | None
+) -> WindowSource:
+    """Return the windows that get an answer, and log why the latest answer of a series may be wrong.
+
+    Args:
+        read: reads the new rows with some options.
+        count: the number of latest rows or steps that need an answer, or 0 for all.
+        trained: the steps of the training's series, if they are known.
+
+    Raises:
+        ValueError: the rows have no whole window.
+    """
+    step_of = partial(_grid_step, options=options)
+    if count:
+        windows = latest.read_far_enough(lambda rows: read(replace(options, latest=rows)), count, step_of)
+    else:
+        windows = read(options)
+    steps = find_breaks(windows, options)
+    require_windows(windows, options, steps)
+    series = list(spans(windows.series))
+    asked = series
+    if count:
+        asked = [latest.asked_positions(windows, span, count, step_of(windows)) for span in series]
+        latest.keep_asked_windows(windows, asked)
+
+    names_by_warning = defaultdict(list)
+    names = windows.series_names(np.flatnonzero(windows.is_first))
+    for name, span, positions in zip(names, series, asked, strict=True):
+        check = _SeriesCheck(windows, steps, span, positions, is_for_latest=bool(count))
+        for warning in check.warnings(trained):
+            names_by_warning[warning].append(name)
+    for warning, affected in names_by_warning.items():
+        where = some(filter(None, affected))
+        logger.warning("%s", f"{where}: {warning}" if where else warning)
+    return windows
+
+
+def _grid_step(windows: WindowSource, options: DataOptions) -> float | None:
+    return None if options.resample is None else step_length(windows, options.resample)
+
+
+@dataclass(frozen=True)
+class _SeriesCheck:
+    """The search for reasons not to believe the latest answer of one series."""
+
+    windows: WindowSource
+    steps: Steps
+    #: the positions of the series, and those among them that should get an answer
+    span: slice
+    asked: slice
+    is_for_latest: bool
+
+    @advisory("the latest answers")
+    def warnings(self, trained: UsualSteps | None) -> Iterator[str]:
+        answered = self.asked.start + np.flatnonzero(self.windows.parts[self.asked] != LEFT_OUT)
+        if not len(answered) and not self.is_for_latest:  # another warning names the series
+            return
+        yield from self._age_warnings(int(answered[-1]) if len(answered) else None)
+        yield from self._written_order_warnings()
+        if not len(answered):
+            return
+        window = slice(int(answered[-1]) + 1 - self.windows.window, int(answered[-1]) + 1)
+        yield from self._step_warnings(window, trained)
+        yield from self._column_warnings(window)
+
+    def _age_warnings(self, last_answer: int | None) -> Iterator[str]:
+        """Yield a warning if the last row of the series gets no answer."""
+        last_row = self.asked.stop - 1
+        if last_answer == last_row:
+            return
+        since_break = slice(max(self.span.start, last_row + 1 - self.windows.window), last_row + 1)
+        text = "the latest rows of a series follow a gap, and are too few for a prediction"
+        if last_answer is None:
+            text = "the latest rows of a series end no whole window, so they get no answer"
+        elif self.windows.times is not None:
+            age = steps_between(self.windows, slice(last_answer, last_row + 1)).sum()
+            text += f", so the last answer is {format_step(self.windows, age)} older than the last row"
+        cause = explain_last_break(self.windows, self.steps, since_break)
+        yield f"{text}: {cause}" if cause else text
+
+    def _written_order_warnings(self) -> Iterator[str]:
+        """Yield a warning if the last lines of a log are not its latest rows."""
+        written = latest.written_order(self.windows, self.span)
+        is_log = np.count_nonzero(np.diff(written) > 0) >= _RISING_SHARE * (len(written) - 1)
+        follows_written_order = latest.is_end_of_log(self.windows, self.span)
+        if written[-1] != self.span.stop - 1 and (is_log or follows_written_order):
+            effect = "the answers end with it" if follows_written_order else "the last answer is not for it"
+            yield f"the last written row is not the latest in time, and {effect}; check the clock"
+        selection = latest.selection_at(self.windows, int(written[-1]))
+        if selection is not None and selection.bad_lines_at_end > 1:  # one may still be being written
+            lines = counted(selection.bad_lines_at_end, "line")
+            yield f"the last {lines} are bad, so the last answer is older than the last row"
+
+    def _step_warnings(self, window: slice, trained: UsualSteps | None) -> Iterator[str]:
+        """Yield a warning if a window has other steps than the training, or else than its series."""
+        windows = self.windows
+        if windows.times is None or windows.is_empty is not None:
+            return
+        usual = trained or UsualSteps.of_series(steps_between(windows, self.span))
+        step = usual and usual.unusual_step(steps_between(windows, window))
+        if usual and step:
+            others = "the training had" if trained else "the series usually has"
+            yield (
+                f"the latest window has a step of {format_step(windows, step)} between its rows, and "
+                f"{others} {format_step(windows, usual.median)}, so its answer may be wrong; train with "
+                "'resample'"
+            )
+
+    def _column_warnings(self, window: slice) -> Iterator[str]:
+        """Yield warnings about the inputs that lack readings."""
+        table = self.windows.table
+        missing = np.isnan(table.rows[self.windows.order[window]]).sum(axis=0)
+        dead = [
+            name for name in self.windows.inputs if 2 * missing[table.columns[name].at] > self.windows.window
+        ]
+        if dead:
+            yield (
+                f"most of the latest window has no valid reading of {some(map(repr, dead))}, so its answer "
+                "rests on an earlier value or on the mean; check the sensor"
+            )
+        unknown = latest.columns_beyond_reach(self.windows, self.span, self.asked.start)
+        if unknown:
+            yield (
+                f"{some(map(repr, unknown))} had no reading for more than {latest.LOOK_BACK_WINDOWS} "
+                "windows, so the answers may differ from those for the whole file"
+            )
