@@ -67,6 +67,9 @@ NAMES = {"run": "a run's process", "predict": "roleml predict"}
 class Fleet(Deployment):
     """A hub and its sites, with the package of one checkout. Its files are in the folder `study`."""
 
+    #: the file that all sites read
+    log = "rows.csv"
+
     def __init__(self, study: str, checkout: Path, broker: str) -> None:
         super().__init__(sys.executable)
         self.study = study
@@ -83,7 +86,7 @@ class Fleet(Deployment):
         self.roleml("hub", "init", self.study, "--broker", self.broker, *members)
         commands = {"hub": ("hub", f"{self.study}/hub.yaml")}
         for name in SITES:
-            commands[name] = ("join", f"{self.study}/{name}.invitation", "--data", "rows.csv")
+            commands[name] = ("join", f"{self.study}/{name}.invitation", "--data", self.log)
         for name, arguments in commands.items():
             self.start(f"{self.study}-{name}", self.python, "-m", "roleml", *arguments)
         for name in commands:

@@ -31,6 +31,7 @@ from roleml.hub.common.messages import Activity, Assignment
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.submission import Submission
 from roleml.hub.site_rules.policy import judge_run
+from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.caveats import CaveatKind
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.floors import FLOORS
@@ -248,6 +249,54 @@ def test_a_run_continues_from_the_model_in_use_without_a_sample_or_a_study(night
     third = nights.prepare({**options, "data": "patients"})
     assert (third.study.in_use.number, len(third.weights), len(third.for_sites().weights)) == (2, 1, 1)
     assert nights.prepare(options, user="bob").study.in_use is None, "the model in use is the user's own"
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ({"window": 3}, {}),
+        ({}, {}),
+        ({"window": 3, "latest": 60, "resample": 1}, {"resample": 1}),
+    ],
+    ids=["as 1.2.0 trained", "single rows", "fewer readings"],
+)
+def test_both_models_are_read_with_tonights_latest_and_bad_lines(plain_nights, old, new):
+    first = plain_nights.run(LIFE | old, deliver_if=None)
+    for name, table in plain_nights.tables.items():
+        lines = table.to_csv(index=False).splitlines(keepends=True)
+        lines[250:250] = [lines[250][:9] + lines[250]]
+        (plain_nights.folder / f"{name}.csv").write_text("".join(lines) + "300,5")
+    second = plain_nights.run(LIFE | {"window": 4, "latest": 100, "bad_lines": "skip", **new})
+    compared = second.run.returned["comparison"]
+    errors = [plain_nights.values(night, "life").reshape(2, -1)[:, -20:] for night in (second, first)]
+    assert compared["samples"] == 40
+    assert (compared["new"], compared["in_use"]) == pytest.approx([each.mean() for each in errors], rel=1e-4)
+    assert (CaveatKind.COMPARED_ON_TRAINED_ROWS in kinds_of(second)) == ("latest" in old)
+
+
+def test_a_night_inherits_the_options_for_logs_and_cannot_compare_another_step(plain_nights):
+    options = {**LIFE, "window": 3, "data": "patients", "start_from": {"delivered": "wear"}}
+    live = {"resample": 1, "latest": 200, "bad_lines": "skip"}
+    plain_nights.run({**options, "data": "north.csv", **live})
+
+    def judged(**changes):
+        submission = plain_nights.prepare(options | changes)
+        site = DeviceSettings(name="north", data={"patients": "north.csv"})
+        return submission.study, judge_run(site, QUEUED, submission)
+
+    study, use = judged()
+    assert (study.in_use.obstacle, live.keys() <= set(study.needs)) == ("", True)
+    assert dict(use.lines())["rows"] == (
+        "averaged in steps of 1 (resample); only the latest 200 of each series (latest); torn lines are "
+        "skipped (bad_lines)"
+    )
+    assert use.covers(judged()[1])
+    for change in ({"latest": 0}, {"latest": 199}, {"resample": 2}, {"bad_lines": "error"}):
+        assert not use.covers(judged(**change)[1]), change
+    study, _ = judged(resample=0, latest=0, bad_lines="error")
+    assert study.in_use.obstacle == "that model has 'resample: 1', and the new one has no 'resample'"
+    assert live.keys().isdisjoint(study.needs)
+    assert "resample" not in study.predictor["schema"]
 
 
 def test_an_open_run_adds_up_the_comparisons_of_its_groups(tmp_path, monkeypatch):
@@ -496,6 +545,11 @@ def test_a_private_run_may_be_manual_and_a_limit_adds_its_score(submission_of):
         ({}, {"time_column": None}, True),
         ({"time_column": None}, {}, True),
         ({}, {"test": 0.5}, True),
+        ({"window": 3}, {"window": 3, "latest": 100}, False),
+        ({"window": 3, "latest": 100}, {"window": 3, "latest": 100}, False),
+        ({"window": 3, "latest": 100}, {"window": 3, "latest": 101}, True),
+        ({"window": 3, "latest": 100}, {"window": 3, "latest": 0}, True),
+        ({"window": 3, "resample": 1}, {"window": 3, "resample": 2}, True),
         ({"time_column": None}, {"test": "held-out"}, False),
     ],
 )

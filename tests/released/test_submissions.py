@@ -139,6 +139,10 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("valid", {"valid": {"a": [0, 5]}}),
     ("windows", {"window": 3}),
     ("windows", {"data": "s.csv", "target": "a", "window": 3, "horizon": 2, "stride": 2, "series": "file"}),
+    ("resample", {"data": "s.csv", "target": "odd", "window": 3, "time_column": "t", "resample": 2}),
+    ("latest", {"window": 3, "latest": 50}),
+    ("bad_lines", {"bad_lines": "skip"}),
+    ("windows", {"window": 3, "resample": 0, "latest": 0, "bad_lines": "error"}),
     ("learning without labels", {"target": False}),
     (
         "learning without labels",
@@ -149,14 +153,14 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("open runs", {"per_round": 2, "fleet": {"open": True, "draw_seed": -1}}),  # only the hub needs the key
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = set()
+UNRELEASED: set[str] = {"resample", "latest", "bad_lines"}
 
 
 @pytest.fixture(autouse=True)
 def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("t.csv").write_text("a,label\n" + "".join(f"{n % 7},{'xy'[n % 2]}\n" for n in range(60)))
-    Path("s.csv").write_text("a,odd\n" + "".join(f"{n % 7 / 2},{n % 2}\n" for n in range(200)))
+    Path("s.csv").write_text("t,a,odd\n" + "".join(f"{n},{n % 7 / 2},{n // 2 % 2}\n" for n in range(200)))
     np.savez("w.npz", x=np.arange(360.0).reshape(60, 2, 3), y=np.arange(60) % 2, unit=np.arange(60) // 3)
     Path("released_star.py").write_text(OWN_ARCHITECTURE)
     Path("released_readers.py").write_text(READERS)

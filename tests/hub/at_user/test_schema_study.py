@@ -86,7 +86,7 @@ CHOICES = [
     [
         {"target": "state"},
         {"target": "state", "window": 3},
-        {"target": "load", "window": 3, "horizon": 2},
+        {"target": "load", "window": 3, "horizon": 2, "latest": 80, "bad_lines": "skip"},
         {"target": ["load", "heat"], "window": 3, "horizon": 2},
         {"target": False, "reconstruct": True},
         {"target": False, "reconstruct": True, "anomalies": "odd"},
@@ -121,6 +121,13 @@ def test_a_study_and_a_simulation_choose_the_same_inputs(options: dict[str, Any]
         for each in schemas
     )
     assert found == simulated
+
+
+def test_the_study_skips_bad_lines_and_reads_more_than_the_latest() -> None:
+    options = {"target": "state", "window": 3, "resample": "120min", "latest": 9, "bad_lines": "skip"}
+    assert study_options(options, 1) == {"target": "state", "bad_lines": "skip", "min_count": 1}
+    schema = studied([log(1), log(2)], **options)
+    assert (schema["samples"], schema["resample"]) == (180, "2h")
 
 
 def test_columns_that_not_all_devices_can_show_are_named_and_left_out() -> None:

@@ -317,6 +317,7 @@ TORN = {
     "short": lambda line: line[:23] + "\n",
     "joined to the next": lambda line: line[:23] + line,
     "joined within the time": lambda line: line[:15] + line,
+    "joined to one whose last cell is empty": lambda line: line[:23] + line.rpartition(",")[0] + ",\n",
     "open quote": lambda line: '"' + line[:15] + "\n",
     "zeros": lambda line: line[:9] + "\0" * 500 + line,
 }
@@ -331,6 +332,14 @@ def test_a_torn_line_is_skipped_with_a_note(tear, row):
     assert notes_of(read("log.csv", **ROWS, **SKIP)) == [
         f"{Path('log.csv').absolute()}: skipped 1 bad line (line {row + 2})"
     ]
+
+
+@pytest.mark.parametrize(("header_end", "row_end"), [(",", ""), ("", ","), (",", ",")])
+def test_a_delimiter_at_the_end_of_each_line_does_not_make_it_bad(header_end, row_end):
+    lines = [line[:-1] + row_end + "\n" for line in lines_of(clean_log(50))]
+    lines[7] = TORN["short"](lines[7])
+    write("log.csv", lines, HEADER[:-1] + header_end + "\n")
+    assert loads("log.csv", **SKIP) == [row for row in range(50) if row != 7]
 
 
 def test_a_last_line_without_its_end_is_skipped_in_any_text_table():

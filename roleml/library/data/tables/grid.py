@@ -167,6 +167,8 @@ class Layout(NamedTuple):
     first_line: int
     #: the first line from there on that is not empty
     first_row_line: int
+    #: the number of cells in a whole row. It differs from the header's if only one ends with a delimiter.
+    row_width: int
     notes: list[str]
 
 
@@ -209,7 +211,16 @@ def find_layout(name: str, rows: Callable[[], Rows], options: ReadOptions) -> La
     if begin > (header is not None) and options.header is None and begin < len(first_rows):
         notes.append(f"the data rows start on line {first_rows[begin][0]}. If that is wrong, set 'header'")
     first_line = first_rows[begin - 1][0] + 1 if begin else 1
-    return Layout(cells, header_line, first_line, first_rows[min(begin, len(first_rows) - 1)][0], notes)
+    first_row_line = first_rows[min(begin, len(first_rows) - 1)][0]
+    return Layout(
+        cells, header_line, first_line, first_row_line, _row_width(cells, first_rows[begin:]), notes
+    )
+
+
+def _row_width(header: list[str], rows: Sequence[Row]) -> int:
+    """Return the usual number of cells in these rows, unless they lack a column that the header names."""
+    usual = Counter(len(cells) for _, cells in rows).most_common(1)[0][0] if len(rows) > 2 else len(header)
+    return len(header) if any(header[usual:]) else usual
 
 
 def grid_of_body(
@@ -235,7 +246,7 @@ def grid_of_body(
         with closing(rows(body)) as reading:
             items: Iterator[Row | Block] = dropwhile(is_above_data, reading)
             if options.skips_bad_lines:
-                items = _with_torn_lines_emptied(items, grid)
+                items = _with_torn_lines_emptied(items, layout, grid)
             group: Any
             for kind, group in groupby(_data_rows(items, header, grid), type):
                 if kind is Block:
@@ -363,15 +374,17 @@ def _has_unnamed_row_labels(header: list[str], rows: Sequence[Row]) -> bool:
     return longer and len({cells[0] for _, cells in rows}) == len(rows) > 2
 
 
-def _with_torn_lines_emptied(rows: Iterable[Row | Block], grid: Grid) -> Iterator[Row | Block]:
+def _with_torn_lines_emptied(
+    rows: Iterable[Row | Block], layout: Layout, grid: Grid
+) -> Iterator[Row | Block]:
     """Replace each row with too few or too many cells by empty cells, and record it in `grid.torn_lines`."""
     width = len(grid.names)
     for item in rows:
         if not isinstance(item, Block):
             line, cells = item
-            is_comment = bool(cells) and cells[0].startswith("#")
+            is_comment = 0 < len(cells) < width and cells[0].startswith("#")
             is_long = any(cells[width:])
-            if is_long or (len(cells) < width and not is_comment):
+            if is_long or not (len(cells) == layout.row_width or is_comment or cells == layout.cells):
                 grid.torn_lines[line] = not is_long
                 item = (line, [""] * width)
         yield item

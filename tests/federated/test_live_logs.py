@@ -1,0 +1,320 @@
+"""Training and prediction on logs that are still being written."""
+
+from __future__ import annotations
+
+import csv
+import json
+import logging
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from roleml import federated
+from roleml.cli.main import main
+from roleml.core.builders.errors import ConfigError
+from roleml.library.caveats import CaveatKind
+from tests.library.data.logs import HEADER, clean_log, faulty_lines, good_rows, lines_of, on_grid
+
+pytestmark = pytest.mark.usefixtures("in_own_folder")
+
+SHORT = {"rounds": 1, "clients": 1, "quiet": True}
+STATE = {"target": "state", "window": 5, "valid": {"heat": [0, 125]}, **SHORT}
+LIVE = {"resample": "1min", "latest": 300, "bad_lines": "skip"}
+
+
+def write(name, lines):
+    Path(name).parent.mkdir(exist_ok=True)
+    Path(name).write_text(HEADER + "".join(lines), encoding="utf-8", newline="")
+    return name
+
+
+@pytest.fixture(scope="module")
+def models(tmp_path_factory):
+    """Return the folders of models that have learnt a reading each minute, by their options."""
+    folder = tmp_path_factory.mktemp("models")
+    table = clean_log(400).assign(load=lambda rows: 20 + 4 * np.sin(rows["load"]))
+    variants = {
+        "plain": STATE,
+        "skipping": STATE | {"bad_lines": "skip"},
+        "resampling": STATE | LIVE,
+        "forecast": STATE | LIVE | {"target": "load", "horizon": 2, "ignore": ["state"], "resample": "5min"},
+    }
+    return {
+        name: federated.train("mlp", table, output=folder / name, by=False, **each).folder
+        for name, each in variants.items()
+    }
+
+
+@pytest.fixture
+def warnings_of(caplog):
+    """Return a function that predicts twice, and returns the warnings of the second call."""
+
+    def predict(model, samples, **options):
+        predictor = federated.load(model)
+        predictor.predict(samples, **options)
+        caplog.clear()
+        with caplog.at_level(logging.WARNING, "roleml.data"):
+            predictor.predict(samples, **options)
+        return caplog.messages
+
+    return predict
+
+
+def assert_same_answers(found, expected):
+    assert [{**each, "prediction": None} for each in found] == [
+        {**each, "prediction": None} for each in expected
+    ]
+    mine, theirs = (np.array([each["prediction"] for each in answers]) for answers in (found, expected))
+    if mine.dtype.kind == "U":
+        assert mine.tolist() == theirs.tolist()
+    else:
+        np.testing.assert_allclose(mine, theirs, rtol=1e-4)
+
+
+def printed_rows(capsys, *arguments):
+    """Run `roleml predict`, and return its CSV rows without the lines of the log."""
+    capsys.readouterr()
+    assert main(["predict", *map(str, arguments)]) == 0
+    return list(csv.reader(line for line in capsys.readouterr().out.splitlines() if "WARNING |" not in line))
+
+
+@pytest.mark.first_rows(6)
+@pytest.mark.parametrize("seed", range(36))
+def test_the_latest_answers_are_the_last_ones_for_the_whole_file(seed, models):
+    random = np.random.default_rng(seed)
+    lines = faulty_lines(random, 6000)
+    source = write("log.csv", lines)
+    if seed % 2:
+        source = "logs"
+        for number, part in enumerate(np.split(np.array(lines), [2000, len(lines) - 40])):
+            write(f"logs/{9 - number}.csv", part)
+    name = ("skipping", "resampling", "forecast")[seed % 3]
+    model = federated.load(models[name])
+    whole = model.predict(source)
+    table = good_rows(lines).sort_values("time", kind="stable")
+    step = model.preparation.schema.resample
+    if step and not seed % 2:
+        steps = on_grid(table, step)
+        steps = steps[steps.groupby("stretch").cumcount() >= 4].dropna(subset="row")
+        assert [(each["time"], each["row"]) for each in whole] == list(
+            zip(steps["time"], steps["row"], strict=True)
+        )
+    for count in (1, 17, 700, 10**6):
+        first = table["time"].iloc[-min(count, len(table))]
+        if step:
+            first = table["time"].dt.floor(step).max() - min(count - 1, 10**5) * pd.Timedelta(step)
+        expected = [each for each in whole if each["time"] >= first]
+        found = model.predict(source, latest=count)
+        assert_same_answers(found, expected[len(expected) - len(found) :] if not step else expected)
+        assert len(expected) - len(found) <= 1, "only a copy of the first row may differ"
+    assert len(found) == len(whole) > 500
+
+
+def test_each_series_gets_its_latest_answers_and_predict_inherits_no_latest():
+    table = clean_log(400).assign(pump=["a", "b"] * 200)
+    run = federated.train("mlp", table, series="pump", latest=50, **STATE)
+    table.to_csv("log.csv", index=False)
+    assert len(run.predict("log.csv")) == len(federated.load(run).predict(table, latest=0)) == 2 * 196
+    answers = run.predict("log.csv", latest=2)
+    assert [(each["series"], each["row"]) for each in answers] == [
+        ("a", 396),
+        ("a", 398),
+        ("b", 397),
+        ("b", 399),
+    ]
+    assert (
+        run.predict_proba(table, latest=2).tolist() == run.predict_proba(table)[[194, 195, -2, -1]].tolist()
+    )
+
+
+def test_a_row_that_ends_no_window_gets_no_answer(models, warnings_of, capsys):
+    write("log.csv", lines_of(clean_log(3000).drop(range(2950, 2998))))
+    model = federated.load(models["plain"])
+    assert model.predict("log.csv", latest=2) == []
+    assert model.predict_proba("log.csv", latest=2).shape == (0, 2)
+    assert warnings_of(models["plain"], "log.csv", latest=2) == [
+        "the latest rows of a series end no whole window, so they get no answer"
+    ]
+    heading = ["file", "row", "series", "time", "prediction"]
+    assert printed_rows(capsys, models["plain"], "log.csv", "--latest", 1) == [heading]
+
+
+def test_the_command_counts_rows_from_the_start_of_the_file(models, capsys):
+    lines = lines_of(clean_log(5000))
+    lines[100] = lines[100][:23] + "\n"
+    lines[200] += "\n"
+    write("log.csv", lines)
+    for flags, rows in (([], ["4999", "5000"]), (["--id", "load"], ["4998.5", "4999.5"])):
+        printed = printed_rows(capsys, models["resampling"], "log.csv", "--latest", 2, *flags)
+        assert [line[1] for line in printed[1:]] == rows
+
+
+@pytest.mark.parametrize("model", ["mlp", "trees"])
+def test_a_model_of_single_rows_names_the_rows_that_are_not_torn(model, capsys):
+    lines = lines_of(clean_log(60))
+    lines[1] = lines[1][:15] + lines[1]
+    write("log.csv", lines)
+    run = federated.train(model, "log.csv", target="state", ignore=["load"], bad_lines="skip", **SHORT)
+    for flags, rows in (([], ["1", "3", "4"]), (["--id", "load"], ["0.5", "2.5", "3.5"])):
+        printed = [line[1] for line in printed_rows(capsys, run.folder, "log.csv", *flags)[1:]]
+        assert (printed[:3], len(printed)) == (rows, 59)
+    with pytest.raises(ValueError, match="'latest' is for a model that was trained with 'window'"):
+        run.predict("log.csv", latest=1)
+
+
+@pytest.mark.parametrize("count", [-1, 1.5, True, "3"])
+def test_latest_must_be_a_count(count, models):
+    with pytest.raises(ValueError, match="write the number of latest rows"):
+        federated.load(models["plain"]).predict(clean_log(9), latest=count)
+
+
+NEW = clean_log(60, seed=1).assign(load=20.0)
+
+
+@pytest.mark.parametrize(
+    ("rows", "warning"),
+    [
+        (NEW.drop([56, 57]), "has a step of 3min between its rows, and the training had 1min"),
+        (NEW.assign(time=clean_log(60, step="15s")["time"]), "has a step of 15s between its rows"),
+        (pd.concat([NEW, NEW[57:58]]).sort_index(), "2min older than the last row: rows were stored twice"),
+        (NEW.drop(range(40, 58)), "the last answer is 20min older than the last row"),
+        (NEW.assign(heat=np.nan), "has no valid reading of 'heat'"),
+        (NEW.assign(heat=NEW["heat"].mask(NEW.index > 56, 65535)), "has no valid reading of 'heat'"),
+        (
+            NEW.assign(time=NEW["time"].mask(NEW.index > 57, NEW["time"] - pd.Timedelta(days=20_000))),
+            "the last written row is not the latest in time",
+        ),
+    ],
+)
+def test_each_call_says_when_the_latest_answer_should_not_be_believed(rows, warning, models, warnings_of):
+    (found,) = warnings_of(models["plain"], rows)
+    assert warning in found
+
+
+@pytest.mark.parametrize(
+    ("name", "rows"),
+    [
+        ("plain", NEW),
+        ("plain", NEW.drop([20, 21]).assign(heat=NEW["heat"].mask((NEW.index < 30) | (NEW.index > 57)))),
+        ("plain", NEW.assign(time=NEW["time"] + pd.to_timedelta(NEW.index % 3 * 4, "s"))),
+        ("plain", NEW.sample(frac=1, random_state=0)),
+        ("resampling", NEW.drop([56, 57])),
+        ("resampling", pd.concat([NEW, NEW[57:58]]).sort_index()),
+        ("resampling", NEW.assign(time=clean_log(60, step="15s")["time"])),
+    ],
+)
+def test_a_sound_latest_answer_gets_no_warning(name, rows, models, warnings_of):
+    assert warnings_of(models[name], rows) == []
+
+
+def test_steps_that_the_training_had_get_no_warning(warnings_of):
+    table = clean_log(200).assign(time=pd.bdate_range("2026", periods=200))
+    run = federated.train("mlp", table, **STATE)
+    assert warnings_of(run, table[:30]) == []
+    assert "a step of 5d" in warnings_of(run, table[:30].drop([26, 27]))[0]
+
+
+def test_a_model_without_a_stored_step_compares_with_the_new_series(warnings_of):
+    run = federated.train("mlp", clean_log(100), **STATE)
+    stored = json.loads((run.folder / "predictor.json").read_text())
+    assert stored.pop("step") == {"median": 60, "shortest": 60, "longest": 60}
+    (run.folder / "predictor.json").write_text(json.dumps(stored))
+    assert "and the series usually has 1min" in warnings_of(run, NEW.drop([56, 57]))[0]
+
+
+def test_the_exceptions_of_latest_get_a_warning(models, warnings_of):
+    table = clean_log(5000)
+    write("dead.csv", lines_of(table.assign(heat=table["heat"].mask(table.index > 100))))
+    assert "had no reading for more than 10 windows" in warnings_of(models["plain"], "dead.csv", latest=1)[1]
+    table.loc[4990:, "time"] -= pd.Timedelta(days=20_000)
+    write("reset.csv", lines_of(table))
+    assert [each["row"] for each in federated.load(models["plain"]).predict("reset.csv", latest=1)] == [4999]
+    assert (
+        "the answers end with it; check the clock" in warnings_of(models["plain"], "reset.csv", latest=1)[0]
+    )
+    write("changed.csv", [*lines_of(NEW), "1,2\n", "3,4\n"])
+    assert "the last 2 lines are bad" in warnings_of(models["skipping"], "changed.csv", latest=1)[0]
+
+
+def test_predict_looks_back_ten_windows_for_a_value(warnings_of):
+    table = clean_log(6000)
+    run = federated.train(
+        "mlp", table[:1000], **STATE | {"target": "load", "task": "regression", "window": 200}
+    )
+    write("log.csv", lines_of(table.assign(heat=table["heat"].mask(table.index > 3900))))
+    assert_same_answers(run.predict("log.csv", latest=1), run.predict("log.csv")[-1:])
+
+
+@pytest.mark.parametrize("labels", [{"target": "state"}, {"target": False, "ignore": ["state"]}])
+def test_predict_reads_a_day_first_time_as_the_training_did(labels):
+    table = clean_log(24 * 32, step="1h")
+    for name, rows in {"log.csv": table[:-24], "latest.csv": table[-24:]}.items():
+        rows.to_csv(name, index=False, date_format="%d/%m/%Y %H:%M")
+    run = federated.train("mlp", "log.csv", **STATE | labels)
+    stored = federated.load(run, reference=None if labels["target"] else "latest.csv")
+    for model in (run, stored):
+        assert model.predict("latest.csv")[-1]["time"] == table["time"].iloc[-1]
+
+
+def test_a_model_follows_a_change_that_only_the_latest_rows_have():
+    table = clean_log(3000)
+    table["state"] = np.where(table["heat"] > np.where(table.index < 2400, 65, 55), "worn", "fine")
+    options = STATE | {"columns": ["heat"], "window": 1, "epochs": 20}
+    whole, latest = (federated.train("mlp", table, **options, latest=count) for count in (None, 600))
+    assert whole.result["test_accuracy"] < 0.7 < 0.9 < latest.result["test_accuracy"]
+
+
+def test_start_from_inherits_the_options_and_zero_removes_them():
+    lines = lines_of(clean_log(900))
+    lines[700] = lines[700][:23] + lines[700]
+    first = federated.train("mlp", write("log.csv", lines[:800]), **STATE, **LIVE)
+    write("log.csv", lines)
+
+    def continued(**options):
+        run = federated.train("mlp", "log.csv", start_from=first, **STATE, **options)
+        stored = json.loads((run.folder / "predictor.json").read_text())
+        may_know_test = CaveatKind.MAY_TEST_ON_TRAINED_ROWS in {each.kind for each in run.caveats}
+        return (
+            len(run.data.source.parts),
+            stored["options"].get("latest"),
+            stored["schema"].get("resample"),
+            may_know_test,
+        )
+
+    assert continued() == (301, 300, "1min", False)
+    assert continued(latest=200, resample=0) == (200, 200, None, False)
+    assert continued(latest=850) == (851, 850, "1min", True)
+    assert continued(latest=0) == (900, None, "1min", True)
+    write("log.csv", lines[:750])
+    assert continued()[-1], "an older copy of the log"
+    with pytest.raises(ConfigError, match="line 702"):
+        continued(bad_lines="error", latest=0)
+
+
+def test_a_resumed_run_ends_like_an_uninterrupted_one():
+    write("log.csv", faulty_lines(np.random.default_rng(0), 2000))
+    options = STATE | LIVE | {"target": "load", "horizon": 2, "clients": 2, "rounds": 3}
+    whole = federated.train("mlp", "log.csv", **options)
+    federated.train("mlp", "log.csv", **options | {"rounds": 1}, checkpoint="saved")
+    resumed = federated.train("mlp", "log.csv", **options, checkpoint="saved", resume=True)
+    assert resumed.result["test_mae"] == whole.result["test_mae"]
+
+
+def test_an_evaluation_tests_only_real_targets(models):
+    table = clean_log(100, step="5min").assign(load=20.0)
+    table.loc[50, ["heat", "mode", "load"]] = np.nan
+    answers = federated.load(models["forecast"]).predict(table)
+    errors = [np.array(each["prediction"]) - 20 for each in answers if each["row"] not in (48, 49, 98, 99)]
+    evaluated = federated.evaluate(models["forecast"], table.drop(50), quiet=True)
+    assert evaluated.result["test_mae"] == pytest.approx(np.abs(errors).mean(), rel=1e-4)
+
+
+def test_statistics_skip_bad_lines_and_reject_latest():
+    lines = lines_of(clean_log(60))
+    write("log.csv", [*lines[:59], lines[59][:22]])
+    study = federated.statistics("log.csv", clients=1, bad_lines="skip", quiet=True)
+    assert study.columns["heat"]["all"]["count"] == 59
+    with pytest.raises((ConfigError, TypeError), match="latest"):
+        federated.statistics("log.csv", clients=1, latest=10, quiet=True)
