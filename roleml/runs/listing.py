@@ -9,6 +9,7 @@ from roleml.runs.compare.comparison import Group, columns_as_options, comparable
 from roleml.runs.compare.differences import MISSING, differences, setting_title
 from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.compare.table import align_columns
+from roleml.runs.compare.versions import align_versions
 from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places
 from roleml.runs.reading.scores import HIDDEN, is_hidden
@@ -73,7 +74,8 @@ def _difference_column(runs: Sequence[Run]) -> list[str]:
     """
     with_settings = {i: run for i, run in enumerate(runs) if run.settings is not None}
     configs = comparable_configs({run.folder: run.settings for run in with_settings.values()})
-    columns = differences(with_places(list(with_settings.values()), list(configs.values())))
+    aligned = align_versions(list(with_settings.values()), list(configs.values()))
+    columns = differences(with_places(list(with_settings.values()), aligned))
     columns = columns_as_options(list(with_settings.values()), columns)
     columns |= differences([_provenance(run) for run in with_settings.values()])
     most_common = {}

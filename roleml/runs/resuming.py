@@ -14,6 +14,7 @@ from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.schedules import Schedule, is_on_demand, needs_function
 from roleml.names import SHORT_NAMES
 from roleml.runs.compare.differences import MISSING, differing_settings, format_distinctly, relevant_settings
+from roleml.runs.compare.versions import keys_of_one_version, overlaps
 from roleml.runs.finding import runs_in, shown_path
 from roleml.runs.input_files import DATA_CHECKSUM, changed_data, with_moved_paths
 from roleml.runs.options import OPTIONS
@@ -105,14 +106,12 @@ class Saved:
 
         `derived` has the names of the settings that RoleML has derived from the data and the model. If only
         these differ, the user has nothing to restore. With `has_same_options`, the roles of both runs were
-        generated from the same options, so the `keys_of_one_version` do not count. The `defaults` of the
+        generated from the same options, which `keys_of_one_version` allows for. The `defaults` of the
         library's datasets and models may be written out in one run, and left out in the other.
         """
-        ignored = keys_of_one_version(self.given, now.given) if has_same_options else []
         changes = {
             text: names
-            for names, text in self._changed_settings(now, folder, defaults or {})
-            if not _overlaps(names, ignored)
+            for names, text in self._changed_settings(now, folder, defaults or {}, has_same_options)
         }
         if not changes:
             return
@@ -140,7 +139,7 @@ class Saved:
         )
 
     def _changed_settings(
-        self, now: Saved, folder: Path, defaults: Mapping[str, Any]
+        self, now: Saved, folder: Path, defaults: Mapping[str, Any], has_same_options: bool
     ) -> Iterator[tuple[tuple[str, ...], str]]:
         """Yield each change from these settings to `now` that forbids resuming the checkpoints in `folder`.
 
@@ -148,11 +147,13 @@ class Saved:
         commands and moved folders are allowed.
         """
         other_command = commands_of(self.settings) != commands_of(now.settings)
-        changed_by_user = [names for names, _ in differing_settings([self.given, now.given])]
         if self.seed != now.seed:
             yield ("seed",), f"seed was {self.seed}, and is {now.seed}"
         settings = relevant_settings(now.settings)
         earlier = with_moved_paths(relevant_settings(self.settings), settings, [folder, Path.cwd()])
+        ignored = keys_of_one_version(
+            [self.given, now.given], [earlier, settings], has_same_options=has_same_options
+        )
         for names, values in differing_settings([earlier, settings]):
             is_rounds = names[-2:] in (("options", "rounds"), ("federated", "rounds"))
             if names == _COMMANDS or (is_rounds and (other_command or _has_increased(values))):
@@ -165,8 +166,8 @@ class Saved:
                 continue
             if _is_written_default(now.settings, names, values, defaults):
                 continue
-            if MISSING in values and not _overlaps(names, changed_by_user):
-                continue  # a newer version of a class has another option, which nobody has set
+            if overlaps(names, ignored):
+                continue
             name = ".".join(Setting(names, (), None).plain)
             before, after = format_distinctly(values)
             yield names, f"{name} was {before}, and is {after}".replace(LOCAL_STEPS, "local_steps")
@@ -203,22 +204,6 @@ def _changed_data_error(config: Any, folder: Path) -> CommandError:
     return cannot_continue(folder, f"its data have changed ({named}). Restore them to resume")
 
 
-def keys_of_one_version(before: Any, now: Any) -> list[tuple[str, ...]]:
-    """Return the paths of the keys that only one of two versions has generated from the same options.
-
-    Nobody has set such a key, so it does not make another run. The arguments of datasets are not among
-    them, since they are decisions about the samples. So is a value that both versions have generated.
-    """
-    keys = []
-    for names, (old, new) in differing_settings([before, now]):
-        if names[0] != "roles" or any(name.startswith("dataset") for name in names):
-            continue
-        replaces_values_by_function = isinstance(old, list) and is_on_demand(new) and needs_function(new)
-        if MISSING in (old, new) or replaces_values_by_function:
-            keys.append(names)
-    return keys
-
-
 def cannot_continue(folder: Path, reason: str) -> CommandError:
     """Build the error that says why the checkpoints in a folder cannot be resumed, and what to do instead."""
     return CommandError(
@@ -245,8 +230,3 @@ def is_longer_schedule(name: str, old: Any, new: Any) -> bool:
     if is_on_demand(new) and not needs_function(new):
         new = list(map(Schedule(new), range(len(old))))
     return isinstance(new, list) and new[: len(old)] == old
-
-
-def _overlaps(path: tuple[str, ...], others: Collection[tuple[str, ...]]) -> bool:
-    """Return True if a key path is one of the `others`, lies inside one, or contains one."""
-    return any(path[: len(other)] == other[: len(path)] for other in others)

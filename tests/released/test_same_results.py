@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from roleml import runs
 from tests.programs import ROOT
 from tests.released.releases import LAST_RELEASE
 
@@ -80,3 +81,16 @@ def test_each_run_is_in_exactly_one_part():
 def test_each_accepted_difference_names_existing_runs_and_an_existing_test():
     rules = import_module("accepted_differences")
     assert rules.report_invalid_entries(rules.ACCEPTED, import_module("recorded_runs").list_runs()) == []
+
+
+def test_a_run_of_the_last_release_and_a_new_one_share_a_row(package_of, tmp_path):
+    for seed, version in enumerate([COMMIT, None]):
+        words = f"train digits --model mlp --clients 2 --rounds 1 --seed {seed} --output seed{seed} -q"
+        subprocess.run(
+            [sys.executable, "-m", "roleml", *words.split()],
+            env={**os.environ, "PYTHONPATH": package_of(version)},
+            cwd=tmp_path,
+            check=True,
+        )
+    folders = [tmp_path / "seed0", tmp_path / "seed1"]
+    assert [row["runs"] for row in runs.compare(folders).rows()] == [2]

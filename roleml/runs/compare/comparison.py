@@ -41,11 +41,13 @@ from roleml.runs.compare.own_models import (
 )
 from roleml.runs.compare.quorums import quorum_warnings
 from roleml.runs.compare.recorded_run import RecordedRun, is_test, is_validation
+from roleml.runs.compare.versions import align_versions
 from roleml.runs.folder import CODE, CONFIG, RUN
 from roleml.runs.options import IN_SWEEP, compared_options
 from roleml.runs.place import AT_HUB, place_of, sites_with_other_data, with_places
 from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.run import Run
+from roleml.runs.settings import settings as values_in
 from roleml.runs.user_code import module_names
 from roleml.shared.intervals import ENDS, SHARES, Interval, over_seeds
 from roleml.shared.suggestions import did_you_mean
@@ -520,7 +522,7 @@ def _repetition_warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
     by_seed: dict[str, list[str]] = {}
     for each in group.runs:
         if each.run is not None and each.run.seed is not None:
-            by_seed.setdefault(canonical_json([relevant_settings(each.config), each.run.seed]), []).append(
+            by_seed.setdefault(canonical_json([_seeds_in(each.config), each.run.seed]), []).append(
                 each.run.id
             )
     for ids in by_seed.values():
@@ -565,12 +567,13 @@ def _select_usable_runs(
     """
     usable: dict[str, RecordedRun] = {}
     left_out = []
+    configs = _grouping_configs([run for run in runs if run.run is not None and run.fault is None])
     for run in runs:
         key = str(run.folder)
-        if run.run is not None and run.run.seed is not None:
+        if run.run is not None and run.run.seed is not None and run.fault is None:
             curves = [run.curves[name] for name in run.main]
-            origin = [_code_hash(run), run.run.seed, place_of(run.run)]
-            key = canonical_json([relevant_settings(run.config), labels.get(run.folder), *origin, curves])
+            origin = [_code_hash(run), run.run.seed, _seeds_in(run.config), place_of(run.run)]
+            key = canonical_json([configs[run.folder], labels.get(run.folder), *origin, curves])
         if run.fault is not None:
             left_out.append(f"{run.folder} ({run.fault})")
         elif usable.setdefault(key, run) is not run:
@@ -578,9 +581,17 @@ def _select_usable_runs(
     return list(usable.values()), left_out
 
 
+def _seeds_in(config: Any) -> dict[str, Any]:
+    """Return the value of each key `seed` in a configuration, by its dotted path."""
+    return {".".join(each.names): each.value for each in values_in(config) if each.names[-1] == "seed"}
+
+
 def _grouping_configs(runs: Sequence[RecordedRun]) -> dict[Path, Any]:
     """Return, by run folder, a normalised configuration that is equal for repetitions of one experiment."""
     configs = comparable_configs({run.folder: run.config for run in runs})
+    described = {run.folder: run.run for run in runs if run.run is not None and run.config is not None}
+    aligned = align_versions(list(described.values()), [configs[folder] for folder in described])
+    configs.update(zip(described, aligned, strict=True))
     for run in runs:
         config = configs[run.folder]
         if isinstance(config, Mapping) and run.run is not None:

@@ -27,13 +27,13 @@ from roleml.runs.compare.differences import (
     format_setting,
     relevant_settings,
 )
+from roleml.runs.compare.versions import keys_of_one_version
 from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum, with_moved_paths
 from roleml.runs.json_values import plain
 from roleml.runs.lock import locked
 from roleml.runs.options import IN_SWEEP, OPTIONS
-from roleml.runs.resuming import keys_of_one_version
 from roleml.runs.run import Run, has_first_guesses, set_aside
 from roleml.runs.settings import SettingError, replaced, settings
 from roleml.shared.limits import check_limit
@@ -284,10 +284,9 @@ def _changed_settings(
         for each in settings(now):
             if each.path[-1] == "seed" and each.path not in written and each.path[:-2] in written:
                 before = replaced(before, each.path, each.value)
-    if has_same_options:
-        for path in keys_of_one_version(before, now):
-            before = replaced(before, path, None)
-            now = replaced(now, path, None)
+    for path in keys_of_one_version([before, now], [before, now], has_same_options=has_same_options):
+        before = replaced(before, path, None)
+        now = replaced(now, path, None)
     found = differences([before, now])
     found.pop(IN_STEPS, None)  # RoleML derives it, and a resume ignores it too
     drawn = any(name.endswith("seed") and new == "-1" for name, (_, new) in found.items())
