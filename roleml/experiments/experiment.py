@@ -45,8 +45,8 @@ from roleml.experiments.short_form.choices.options import (
     is_short,
     refuse_misplaced,
     run_section,
-    with_part,
 )
+from roleml.experiments.short_form.choices.setting_names import separate_options
 from roleml.experiments.short_form.compiling.changes import changed
 from roleml.experiments.short_form.compiling.description import Description
 from roleml.experiments.short_form.earlier.resumed_run import ResumedRun
@@ -565,7 +565,7 @@ class Experiment:
         result = self
         remaining = dict(settings)
         if self.short:
-            options, remaining = _separate_section_options(self.short, settings)
+            options, remaining = separate_options(self.short, settings, [str(self.path.parent)])
             if options:
                 name = form_of(self.short).name
                 section = {key: value for key, value in self._section.items() if key not in options}
@@ -690,31 +690,6 @@ class Experiment:
         """The configuration keys that every actor gets, such as `src` and `seed`."""
         wait = without_empty({WAIT_KEY: self.config.get(WAIT_KEY)}) if self.is_expanded else {}
         return {"src": str(self.path.parent), **wait, **shared_keys(self._section)}
-
-
-def _separate_section_options(
-    config: Mapping[str, Any], settings: Mapping[str, Any]
-) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Divide `--set` overrides into new options for the `federated` or `statistics` section, and the rest.
-
-    A dotted name, such as `model_args.hidden`, changes one key inside the option's value in `config`.
-    """
-    form = form_of(config)
-    options = {}
-    remaining = dict(settings)
-    for name in settings:
-        option = name.removeprefix(f"{form.name}.")
-        if option in form.fields:
-            options[option] = remaining.pop(name)
-    for name in settings:
-        option, _, inner_key = name.removeprefix(f"{form.name}.").partition(".")
-        if inner_key and option in form.fields:
-            old_value = options.get(option, config[form.name].get(option))
-            new_value = with_part(option, old_value, inner_key, remaining[name])
-            if new_value is not None:
-                options[option] = new_value
-                del remaining[name]
-    return options, remaining
 
 
 def _check_structure(config: Any, marks: Marks | None) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from roleml.shared.errors import RoleMLError
 from roleml.shared.importing import importing_from, load_definition
-from roleml.shared.suggestions import nearest
+from roleml.shared.suggestions import nearest, row_filter_advice
 from roleml.shared.types import is_type
 
 if TYPE_CHECKING:
@@ -136,6 +136,8 @@ def _resolve_name(
     if len(places) == 1:
         return places[0]
     if not places:
+        if option_names and (advice := row_filter_advice(name.rpartition(".")[2])):
+            raise SettingError(f"the configuration has no {name!r}{advice}")
         option = None if "." in name else nearest(name, option_names, likeness=0.75)
         hint = f"; did you mean {option!r}?" if option else _unknown_name_hint(name, all_settings, marks)
         raise SettingError(f"the configuration has no {name!r}{hint}")
@@ -155,7 +157,7 @@ def _matching_groups(name: str, all_settings: Sequence[Setting], marks: Marks | 
     if "." in name:  # a complete name fits best
         matches = [each for each in matches if ".".join(each.names).endswith(f".{name}")] or matches
     groups: list[tuple[set[Any], list[Setting]]] = []
-    for setting in matches or _unset_arguments(name, all_settings):
+    for setting in matches or unset_arguments(name, all_settings):
         keys: set[Any] = {setting.shared}
         if marks is not None:
             keys.add(_file_position(setting.path, marks))
@@ -172,7 +174,7 @@ def _file_position(path: KeyPath, marks: Marks) -> tuple[Any, KeyPath]:
     return marks.value(path[:length]), path[length:]
 
 
-def _unset_arguments(
+def unset_arguments(
     name: str, all_settings: Sequence[Setting], *, any_name: bool = False
 ) -> Sequence[Setting]:
     """Find the constructor parameters that a dotted name can refer to, if the configuration omits them.
@@ -274,7 +276,7 @@ def _unknown_name_hint(name: str, all_settings: Sequence[Setting], marks: Marks 
         near = near and f"{near}.{last}"
     if near and _matching_groups(near, all_settings, marks):
         return f"; did you mean {near!r}?"
-    others = _unset_arguments(name, all_settings, any_name=True)
+    others = unset_arguments(name, all_settings, any_name=True)
     if others:
         objects = sorted({".".join((*each.plain[:-1], last)) for each in others})[:_MOST_SHOWN]
         return f"; if it is an argument of an object, write {' or '.join(map(repr, objects))}"

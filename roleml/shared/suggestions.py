@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from difflib import get_close_matches
 
+#: the names under which people look for an option that selects rows
+_ROW_FILTERS = "where filter filters filter_rows row_filter rows query subset condition".split()
+
 
 def nearest(name: str, candidates: Iterable[str], *, likeness: float = 0.6) -> str | None:
     """Return the candidate that `name` was probably meant to be, or None if there is none.
@@ -32,6 +35,16 @@ def did_you_mean(name: str, candidates: Iterable[str], *, list_all_up_to: int = 
     if 0 < len(names) <= list_all_up_to:
         return f"; available: {', '.join(map(repr, names))}"
     return ""
+
+
+def row_filter_advice(name: str) -> str:
+    """Return the end of the error for an unknown option of the data that would select rows, or ''."""
+    if _plain(name) not in _ROW_FILTERS:
+        return ""
+    return (
+        "; RoleML cannot filter rows. Select them first, as in table[table.age >= 80], and pass that table "
+        "or a file of it. On real sites, each owner prepares such a file"
+    )
 
 
 def _plain(name: str) -> str:

@@ -17,6 +17,7 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import configures_actors, with_all_defaults, with_old_stack_key
 from roleml.experiments.saved_model import describe_model
 from roleml.experiments.short_form.choices.options import FEDERATED, STUDY, check_options, form_of, is_short
+from roleml.experiments.short_form.choices.setting_names import separate_options
 from roleml.experiments.short_form.earlier.recorded_options import short_options
 from roleml.hub.at_user.attachments import Attachments, module_files
 from roleml.hub.at_user.deliverable import require_deliverable, with_limited_scores
@@ -140,14 +141,16 @@ class Draft:
     def role_settings(self) -> dict[str, Any]:
         """The values of `--set` that change the generated roles, and not one of the `options`."""
         form = form_of(self.config)
+        options, _ = separate_options(self.config, self.settings, [str(self.file.absolute().parent)])
         prefix = f"{form.name}."
-        return {
-            key: each for key, each in self.settings.items() if key.removeprefix(prefix) not in form.fields
-        }
+        return {key: each for key, each in self.settings.items() if key.removeprefix(prefix) not in options}
 
     def with_options(self, **options: Any) -> Draft:
         """Return a copy with other values for some of the `options`."""
-        return replace(self, settings={**self.settings, **options})
+        section_name = form_of(self.config).name
+        in_full = {f"{section_name}.{name}": value for name, value in options.items()}
+        kept = {name: value for name, value in self.settings.items() if name not in in_full}
+        return replace(self, settings=kept | in_full)
 
     def as_study(self, options: Mapping[str, Any]) -> Draft:
         """Return the draft of a section `statistics` with these options, for the same sites."""
@@ -172,10 +175,10 @@ class Draft:
             return self.pack(experiment, is_generated=False)
         from roleml.hub.at_user.short_form import compile_for_sites  # needs NumPy
 
+        options = self.options
         if self.fleet.open and FEDERATED in self.config:
             has_own_roles = "roles" in self.config or bool(self.role_settings)  # `pack` looks at those
-            _refuse(objection_to_options(self.options, server_validates=has_own_roles))
-        options = self.options
+            _refuse(objection_to_options(options, server_validates=has_own_roles))
         if FEDERATED in self.config:
             options = with_limited_scores(options, Gate.of(self.fleet))
         document = {**self.config, form_of(self.config).name: options}
