@@ -46,6 +46,7 @@ __all__ = [
     "named_values",
     "save_yaml",
     "similar_file",
+    "yaml_line",
     "yaml_text",
 ]
 
@@ -385,8 +386,29 @@ def yaml_text(obj: Any, *, compact: bool = False) -> str:
     return text
 
 
+def yaml_line(value: Any) -> str:
+    """Return plain data as YAML in flow style, to insert after a key or into a list."""
+    text: str = yaml.dump(
+        [value],
+        Dumper=_LineDumper,
+        default_flow_style=True,
+        sort_keys=False,
+        allow_unicode=True,
+        width=1 << 30,
+    )
+    return text.strip()[1:-1]
+
+
 class _Dumper(yaml.SafeDumper):
     """Dumper that quotes strings which `Loader` would read as numbers."""
+
+
+#: libyaml writes a long list of names faster.
+_FastDumper: Any = yaml.CSafeDumper if yaml.__with_libyaml__ else yaml.SafeDumper
+
+
+class _LineDumper(_FastDumper):  # type: ignore[misc]  # the base depends on the installation
+    """Dumper that quotes the same strings as `_Dumper`."""
 
 
 class _Constructor(yaml.SafeLoader):
@@ -400,7 +422,7 @@ class _Constructor(yaml.SafeLoader):
 
 _Dumper.add_representer(Named, lambda dumper, name: dumper.represent_str(str(name)))
 _Constructor.add_constructor("tag:yaml.org,2002:str", _Constructor.construct_yaml_str)
-for _kind in (Loader, _Dumper):
+for _kind in (Loader, _Dumper, _LineDumper):
     _kind.add_implicit_resolver(  # floats of YAML 1.1 need a dot, and a sign after the e
         "tag:yaml.org,2002:float",
         re.compile(r"[-+]?([0-9]+\.?[0-9]*|\.[0-9]+)[eE][-+]?[0-9]+$"),

@@ -146,8 +146,9 @@ def run_key(arguments: argparse.Namespace) -> int:
     A site or hub with that line runs any code that you sign.
     """
     from roleml.hub.common.signatures import public_key
+    from roleml.shared.yaml_files import yaml_line
 
-    print(f"trusts: {{{arguments.user}: '{public_key(arguments.folder, arguments.user)}'}}")
+    print(f"trusts: {{{yaml_line(arguments.user)}: '{public_key(arguments.folder, arguments.user)}'}}")
     say(
         f"the private key is {arguments.folder / arguments.user}.key; give only the line above to others",
         "add that line to hub.yaml, and to the invitation of each site that trusts all your code",

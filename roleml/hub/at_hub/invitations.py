@@ -24,7 +24,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.replacing import replace_secret
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
-from roleml.shared.yaml_files import YAMLError, load_yaml
+from roleml.shared.yaml_files import YAMLError, load_yaml, yaml_line
 
 SUFFIX = ".invitation"
 _LOGIN_KEYS = ("broker", "password", "authority")
@@ -32,8 +32,6 @@ _LOGIN_KEYS = ("broker", "password", "authority")
 OF_LOGIN = ("name", "folder", *_LOGIN_KEYS)
 #: the rules that `verify_keys: false` excludes
 OF_SIGNING_KEYS = ("sites", "accept_keys")
-#: libyaml writes a long list of names faster.
-_DUMPER = yaml.CSafeDumper if yaml.__with_libyaml__ else yaml.SafeDumper
 
 _SECRET = "It contains a password: send it securely, and let nobody else read it."
 _OF_DEVICE = f"""\
@@ -148,7 +146,7 @@ def update_private_file(
             f"{file} is not valid YAML; repair or delete it, and repeat the command"
         ) from error
     if isinstance(root, yaml.MappingNode) and root.flow_style:  # a file of the form {...}
-        text = _yaml_entries(yaml.safe_load(text))
+        text = _yaml_entries(load_yaml(file, edit=without_names))
         root = yaml.compose(text)
     entries = dict.fromkeys(without, "") | {key: _yaml_entry(key, value) for key, value in values.items()}
     if "broker" in entries:
@@ -178,20 +176,13 @@ def _yaml_entry(key: str, value: Any) -> str:
         return f"{key}: |\n{textwrap.indent(value.strip(), '  ')}"
     if key == "sites" and value:
         return f"{key}: {_names_in_one_line(tuple(value))}"
-    return f"{key}: {_in_one_line(value)}"
+    return f"{key}: {yaml_line(value)}"
 
 
 @lru_cache(maxsize=1)
 def _names_in_one_line(names: tuple[str, ...]) -> str:
     """Return the list of all sites, which is the same in each invitation."""
-    return _in_one_line(list(names))
-
-
-def _in_one_line(value: Any) -> str:
-    written = yaml.dump(
-        [value], Dumper=_DUMPER, default_flow_style=True, sort_keys=False, allow_unicode=True, width=1 << 30
-    )
-    return written.strip()[1:-1]
+    return yaml_line(list(names))
 
 
 def _write_private_file(file: Path, text: str) -> Path:

@@ -15,6 +15,11 @@ from roleml.shared.yaml_files import Marks, load_yaml_with_marks
 
 #: a line as `roleml hub init` writes it, with about 100 names or more
 _LONG_LIST = re.compile(rb"^(devices|sites): (\[[\w, '-]{1000,}\])(?=\r?$)", re.MULTILINE)
+#: a line with names as `roleml hub init` writes it
+_LINE_OF_NAMES = re.compile(rb'^(?:name|devices|sites|users|admins|trusts): [^#"\n]*', re.MULTILINE)
+#: A name such as 4170e218, which also spells a float. Releases up to 1.2.0 wrote it without quotes.
+_FLOAT_NAME = re.compile(rb"(?<=[\[{ ])-?[0-9]+[eE]-?[0-9]+(?=[,:\]]|\s*$)")
+#: This loader reads a `_FLOAT_NAME` as a string.
 _LOADER = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
 
 
@@ -47,8 +52,12 @@ class NameLists:
 
 
 def without_names(content: bytes) -> bytes:
-    """Return the content of a file with `[]` in place of each long list: an `edit` for `load_yaml`."""
-    return _LONG_LIST.sub(rb"\1: []", content)
+    """Return the content of a file with `[]` in place of each long list: an `edit` for `load_yaml`.
+
+    Each other name that spells a float gets quotes, so that the files of earlier releases work.
+    """
+    content = _LONG_LIST.sub(rb"\1: []", content)
+    return _LINE_OF_NAMES.sub(lambda line: _FLOAT_NAME.sub(rb"'\g<0>'", line[0]), content)
 
 
 def load_with_names(file: Path) -> tuple[Any, Marks]:

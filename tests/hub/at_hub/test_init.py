@@ -31,6 +31,7 @@ from roleml.messaging.rabbitmq.admin import sync_connection
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.transport import wrapped_transports
+from roleml.shared.yaml_files import load_yaml
 from tests.actors import Actors, Probe, wait_until
 from tests.broker.node import Node
 from tests.broker.test_tls import make_certificates
@@ -443,3 +444,28 @@ def test_an_authority_that_ends_soon_is_reported_and_the_script_extends_it(
     Path("new.pem").write_text(invitation("north")["authority"])
     run("openssl verify -CAfile old.pem server.pem")
     run(f"openssl verify -attime {int(time.time()) + 300 * 86400} -CAfile new.pem server.pem")
+
+
+@pytest.mark.parametrize("others", [0, 150])
+def test_a_study_whose_names_spell_floats_without_quotes_works_and_is_repaired(
+    users: dict[str, Any], others: int
+) -> None:
+    sites = ["4170e218", "north", "1E-5", *(f"site{number:03}" for number in range(others))]
+    Path("rules.yaml").write_text(f"trusts: {{'7e7': '{'ab' * 32}'}}")
+    names = ["--sites", ",".join(sites), "--users", "7e7", "--admins", "8e8", "--device-file", "rules.yaml"]
+    assert main(["hub", "init", "study", *PLAIN, *names]) == 0
+    files = [Path("study", name) for name in ("hub.yaml", "4170e218.invitation", "north.invitation")]
+    written = [load_yaml(file) for file in files]
+    assert (written[0]["devices"], written[0]["admins"], written[1]["name"]) == (sites, ["8e8"], sites[0])
+    assert (written[2]["sites"], list(written[2]["trusts"])) == (sites, ["7e7"])
+    kinds = (HubSettings, DeviceSettings, DeviceSettings)
+    settings = list(map(read_settings, kinds, files))
+
+    for file in [*files, Path("study/roleml-rules.yaml")]:  # as 1.2.0 wrote them
+        file.write_text(re.sub(r"'(4170e218|1E-5|7e7|8e8)'", r"\1", file.read_text()))
+    assert load_yaml(files[1])["name"] == 4170e218
+    assert list(map(read_settings, kinds, files)) == settings
+    assert main(["hub", "init", "study", *PLAIN]) == 0
+    assert list(map(read_settings, kinds, files)) == settings
+    if not others:  # a long list stays as it is, since its reader has no such floats
+        assert [load_yaml(file) for file in files] == written
