@@ -58,8 +58,6 @@ _READ_ATTRIBUTES = (
     *("name", "source", "options", "targets", "warnings", "rebatched_parts", "parts", "clients", "schema"),
     *("_division_error", "_given", "_samples", "_take", "_inputs_error"),
 )
-#: the samples that show which axis has the channels
-_AXIS_SAMPLES = 64
 _read_later_lock = threading.RLock()
 _collected_cache: Cache[Data] = Cache()
 
@@ -534,13 +532,12 @@ class Data:
     def _axis_warnings(self) -> list[str]:
         """A warning if `normalize` has scaled axis 1 by default, and the channels may come last."""
         options = self.options
-        source = self.source
-        if not self.schema.mean or options.channel_axis is not None or options.schema or source.files:
+        shape = self.schema.shape
+        if not self.schema.mean or options.channel_axis is not None or options.schema:
             return []
-        samples = None
-        if len(self.schema.shape) == 2 and not (source.may_change or options.transforms):
-            samples = source.take(self.parts.indices("all")[:_AXIS_SAMPLES])
-        return [axis_warning(self.schema.shape)] if may_have_channels_last(self.schema.shape, samples) else []
+        if self.source.files and len(shape) > 2:  # the reader of images puts their colours first
+            return []
+        return [axis_warning(shape)] if may_have_channels_last(shape) else []
 
     def _infer_schema(self) -> Schema:
         """Build the schema: the task, classes, input columns, and the training means and

@@ -291,8 +291,8 @@ def test_the_schema_carries_the_axis_and_is_unchanged_by_default() -> None:
         (SENSORS, True),
         (np.tile(SENSORS, 8), True),  # more sensors than steps
         (SENSORS.reshape(240, 5, 2, 3), True),
-        (SENSORS.swapaxes(1, 2), False),
-        (X, False),
+        (SENSORS.swapaxes(1, 2), True),
+        (X, True),
         (X.reshape(240, 3, 4, 4), False),
         (X[:, 0], False),
     ],
@@ -301,6 +301,23 @@ def test_a_warning_names_the_scaled_axis_where_it_is_in_doubt(x: Any, is_in_doub
     warnings = [text for label, text in read((x, Y), normalize=True).describe() if label == "warning"]
     assert ["treats axis 1" in text for text in warnings] == [True] * is_in_doubt
     assert read((x, Y)).transform_warnings() == []
+
+
+@pytest.mark.extra
+def test_the_scaled_axis_of_a_torch_dataset_with_more_sensors_than_steps_is_named() -> None:
+    import torch
+
+    class Windows(torch.utils.data.Dataset):
+        def __len__(self) -> int:
+            return len(Y)
+
+        def __getitem__(self, index: int) -> Any:
+            return torch.tensor(np.tile(SENSORS[index], 8)), int(Y[index])
+
+    (warning,) = read(Windows(), normalize=True).transform_warnings()
+    assert "treats axis 1 of (samples, 10, 24)" in warning
+    for axis in (1, -1):
+        assert read(Windows(), normalize=True, channel_axis=axis).transform_warnings() == []
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from roleml.core.advisories import OptionalSearch
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Schema
@@ -52,22 +51,12 @@ def require_channel_axis(schema: Schema, options: DataOptions) -> None:
         )
 
 
-def may_have_channels_last(shape: Sequence[int], samples: Array | None) -> bool:
-    """Guess whether the last axis of samples with this shape has their channels, and not the first one.
+def may_have_channels_last(shape: Sequence[int]) -> bool:
+    """Return True if the last axis of samples with this shape may have their channels, not the first one.
 
-    Channels are usually fewer than steps or pixels. If there are more, the levels in a batch of `samples`
-    may still differ mostly along the last axis.
+    With two axes, either may be the steps. With more, such as an image's, the channels are fewer than pixels.
     """
-    if len(shape) < 2:
-        return False
-    if shape[0] >= shape[-1]:
-        return True
-    if samples is None or len(shape) > 2:
-        return False
-    with OptionalSearch("the axis of the channels"):
-        values = samples.astype(float)
-        return bool(values.mean(axis=(0, 1)).var() > values.var() / 2)
-    return False
+    return len(shape) == 2 or (len(shape) > 2 and shape[0] >= shape[-1])
 
 
 def axis_warning(shape: Sequence[int]) -> str:
