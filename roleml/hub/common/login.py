@@ -17,6 +17,7 @@ from roleml.shared.yaml_files import load_yaml
 
 #: The variable with the path of a user's invitation.
 INVITATION = "ROLEML_INVITATION"
+_SCHEMES = ("amqp://", "amqps://")
 _FILES = re.compile("(?<=[?&])(password_file|cafile|certfile|keyfile)=([^&]+)")
 
 
@@ -38,8 +39,11 @@ def login(
         CommandError: the URL or the name is missing or wrong.
     """
     url = chosen_broker(broker, "")
-    if not url.startswith(("amqp://", "amqps://")):
-        raise CommandError("name the hub's RabbitMQ with --broker amqp://NAME@host/vhost, or ROLEML_BROKER")
+    if not url.startswith(_SCHEMES):
+        raise CommandError(
+            "name the file that 'roleml hub init' has written for you, NAME.invitation or hub.yaml. Without "
+            "one, name the hub's RabbitMQ with --broker amqp://NAME@host/vhost, or ROLEML_BROKER"
+        )
     url = _FILES.sub(lambda found: f"{found[1]}={quote(os.path.abspath(unquote(found[2])), '/{}')}", url)
     if authority and "cafile=" not in url:
         url = with_option(url, "cadata", authority)
@@ -70,6 +74,11 @@ def user_login(broker: str | None, name: str | None = None) -> tuple[str, str]:
     ``broker`` is a URL or the path of an invitation. By default, the variable `INVITATION` has that path.
     """
     broker = broker or os.environ.get(INVITATION)
+    if not broker and not chosen_broker(None, "").startswith(_SCHEMES):
+        raise CommandError(
+            f"this command needs your login at the hub; add --broker NAME.invitation, or set {INVITATION} to "
+            "the path of that file. The hub's operator sends it to you"
+        )
     if not broker or "://" in broker or ("@" in broker and not os.path.isfile(broker)):  # a wrong URL
         return login(broker, name)
     file = Path(broker).expanduser()

@@ -1,4 +1,4 @@
-"""A login at a hub in ROLEML_BROKER is not a broker for simulations."""
+"""The advice on a missing login at a hub, and on one that a simulation takes for its broker."""
 
 from __future__ import annotations
 
@@ -37,3 +37,16 @@ def test_a_simulation_says_that_the_environment_has_chosen_its_broker(
     assert main(["simulate", "a.yaml", *words]) == code
     told = capsys.readouterr().err
     assert ("password" in told, HINT in told) == (True, has_hint)
+
+
+@pytest.mark.parametrize("command", ["deliver 1", "devices", "stop 1", "devices --broker"])
+def test_a_user_without_a_login_is_asked_for_her_invitation(
+    command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("ROLEML_BROKER", "ROLEML_INVITATION"):
+        monkeypatch.delenv(name, raising=False)
+    assert main(command.split()) == 2
+    told = capsys.readouterr().err
+    assert "add --broker NAME.invitation, or set ROLEML_INVITATION" in told
+    assert "amqp" not in told
