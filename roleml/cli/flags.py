@@ -36,6 +36,8 @@ def add_flags(parser: Any, fields: Mapping[str, Field], **types: Callable[[str],
             parser.add_argument(flag, action=argparse.BooleanOptionalAction, help=text)
             continue
         read: Callable[[str], Any] = str if isinstance(kind, Text) else _value
+        if name == "validation":
+            read = _validation
         metavar = "N" if isinstance(kind, Integer | Number | BoundedNumber) else "VALUE"
         if isinstance(kind, ListOf) and name not in types:
             read, metavar = partial(_list, str if isinstance(kind.item, Text) else _value), "A,B"
@@ -65,6 +67,23 @@ def given_data(words: Sequence[str]) -> str | list[str] | None:
 
 def _list(item: Callable[[str], Any], text: str) -> Any:
     return _value(text) if text.startswith("[") else [item(each.strip()) for each in text.split(",")]
+
+
+def _validation(text: str) -> Any:
+    """Read a validation set. Reject the ranges of the option `valid`: `--valid` stands for this flag."""
+    value = _value(text)
+    if isinstance(value, dict) and (not value or any(map(_is_range, value.values()))):
+        raise argparse.ArgumentTypeError(
+            f"{text} is not a validation set, and --valid is short for --validation; for the valid ranges of "
+            f"columns, write {_OTHER_FLAGS['valid']}"
+        )
+    return value
+
+
+def _is_range(value: Any) -> bool:
+    """Return True if a value may be meant as `[LOW, HIGH]`: it is neither a path nor a column of a table."""
+    ends = value if isinstance(value, list) else [value]
+    return len(ends) <= 2 and any(isinstance(end, int | float | None) for end in ends)
 
 
 def _value(text: str) -> Any:

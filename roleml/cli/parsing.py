@@ -14,7 +14,7 @@ from typing import Any, NoReturn
 from roleml.cli import abbreviations
 from roleml.shared.output import fitted
 from roleml.shared.printable import printable, without_passwords
-from roleml.shared.suggestions import did_you_mean, nearest
+from roleml.shared.suggestions import did_you_mean, nearest, row_filter_advice
 
 _FLAG = re.compile(r"--[^\s=]+|-[a-z][\w-]{2,}")
 
@@ -121,6 +121,9 @@ class Parser(argparse.ArgumentParser):
         name = word.lstrip("-")
         if self.__commands is not None and abbreviations.is_released(word):
             return f"; write it after the command, as in '{self.prog} {self.__commands.metavar} {word}'"
+        reads_tables = "--sheet" in flags
+        if reads_tables and (advice := row_filter_advice(name)):
+            return advice
         if (near := _nearest_flag(name, flags)) is not None:
             return f"; did you mean {near}?"
         if "--set" in flags:

@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 
 from roleml import federated
-from roleml.cli.main import main
+from roleml.cli.main import main, parser
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
+from roleml.library.data.common.options import DataOptions
+from roleml.library.data.tables.outliers import outlier_warning
 from roleml.shared.yaml_files import save_yaml
 
 pytestmark = pytest.mark.extra
@@ -169,3 +171,52 @@ def test_several_words_that_are_not_paths_are_not_read_as_samples(
     Path("north").mkdir()
     assert "no folder or file mlp; give a path for each client" in refusal(capsys, command, "mlp", "digits")
     assert "no folder or file nort; did you mean 'north'?" in refusal(capsys, command, "nort", "south")
+
+
+def usage_error(capsys: pytest.CaptureFixture[str], *words: str) -> str:
+    with pytest.raises(SystemExit, match="2"):
+        parser().parse_args(words)
+    return capsys.readouterr().err.splitlines()[-1]
+
+
+@pytest.mark.parametrize("command", ["train", "data"])
+@pytest.mark.parametrize("flag", ["--valid", "--val", "--validation"])
+@pytest.mark.parametrize("ranges", ["{load: [0, 500]}", "{a: [0.5, null], b: [0, inf]}", "{load: 500}", "{}"])
+def test_valid_ranges_do_not_become_a_validation_set(
+    command: str, flag: str, ranges: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert usage_error(capsys, command, "meter.csv", flag, ranges).endswith("write --valid-ranges")
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("0.2", 0.2),
+        ("held.csv", "held.csv"),
+        ("{north: [a.csv, b.csv]}", {"north": ["a.csv", "b.csv"]}),
+        ("{load: [1, 2, 3]}", {"load": [1, 2, 3]}),
+    ],
+)
+def test_valid_is_still_short_for_validation(text: str, value: Any) -> None:
+    assert parser().parse_args(["train", "meter.csv", "--valid", text]).validation == value
+
+
+def test_the_warning_about_outliers_names_the_flag_of_valid_ranges() -> None:
+    assert "--valid-ranges" in outlier_warning(["load"])
+
+
+@pytest.mark.parametrize("name", ["where", "filter", "query", "row_filter"])
+def test_a_filter_of_rows_gets_advice_instead_of_an_unrelated_option(
+    name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    advice = "; RoleML cannot filter rows. Select them first"
+    option: dict[str, Any] = {name: {"age": [80, 120]}}
+    with pytest.raises(ConfigError, match=advice):
+        federated.train("mlp", "digits", **option)
+    with pytest.raises(ConfigError, match=advice):
+        federated.statistics("digits", **option)
+    with pytest.raises(TypeError, match=advice):
+        DataOptions.checked(option)
+    assert advice in usage_error(capsys, "train", "digits", f"--{name.replace('_', '-')}", "age>80")
+    save_yaml("training.yaml", {"federated": {"model": "mlp", "data": "digits"}})
+    assert advice in refusal(capsys, "simulate", "training.yaml", "--set", f"{name}=80")

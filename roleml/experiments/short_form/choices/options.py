@@ -24,7 +24,7 @@ from roleml.library.data.common.options import DataOptions
 from roleml.library.rounds.schedules import NumberOrSchedule
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.shared.options import HelpGroup, Option
-from roleml.shared.suggestions import nearest
+from roleml.shared.suggestions import nearest, row_filter_advice
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
@@ -541,9 +541,13 @@ def check_options(config: Mapping[str, Any], marks: Marks | None = None) -> None
     """
     problems = Problems(marks)
     form = form_of(config)
-    if form is TRAINING and isinstance(config[form.name], Mapping):
-        for key in sorted(config[form.name].keys() & {"class_weight", "class_weights"}):
-            problems.add((form.name, key), f"unknown key {key!r}; {_CLASS_WEIGHT_ADVICE}", UnknownKeyError)
+    if isinstance(config[form.name], Mapping):
+        for key in config[form.name]:
+            advice = row_filter_advice(str(key))
+            if form is TRAINING and key in ("class_weight", "class_weights"):
+                advice = f"; {_CLASS_WEIGHT_ADVICE}"
+            if advice:
+                problems.add((form.name, key), f"unknown key {key!r}{advice}", UnknownKeyError)
         problems.raise_if_any()
     form.check(config[form.name], (form.name,), problems)
     problems.raise_if_any()

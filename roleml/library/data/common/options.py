@@ -13,7 +13,7 @@ from roleml.core.builders.option_values import check_range
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
 from roleml.shared.options import HelpGroup, Option, declared_options
-from roleml.shared.suggestions import did_you_mean
+from roleml.shared.suggestions import did_you_mean, row_filter_advice
 
 Part = Literal["train", "validation", "test"]
 Task = Literal["classification", "regression", "multilabel", "text"]
@@ -550,7 +550,8 @@ class DataOptions(BatchOptions, ReadOptions):
         """Build the options from a mapping of keyword arguments. Raise TypeError for an unknown name."""
         known = [each.name for each in fields(DataOptions)]
         for name in given.keys() - known:
-            raise TypeError(f"data have no option {name!r}{did_you_mean(name, known)}")
+            hint = row_filter_advice(name) or did_you_mean(name, known)
+            raise TypeError(f"data have no option {name!r}{hint}")
         return DataOptions(**given)
 
     @property

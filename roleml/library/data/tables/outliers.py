@@ -26,7 +26,8 @@ def outlier_warning(names: Sequence[str]) -> str:
     noun = "column" if len(names) == 1 else "columns"
     return (
         f"a few extreme values in the {noun} {some(map(repr, names))} dwarf all others, which can ruin the "
-        f"model; if they are faulty readings, write 'valid: {{{names[0]}: [LOW, HIGH]}}'"
+        f"model; if they are faulty readings, write 'valid: {{{names[0]}: [LOW, HIGH]}}' "
+        "(on the command line, --valid-ranges)"
     )
 
 
