@@ -78,9 +78,10 @@ class WindowSource(TableSource):
 
     @property
     def styles(self) -> dict[str, Style]:
-        """The notation of the inputs, and of the time column."""
-        style = self.time_column and self.table.columns[self.time_column].style
-        return super().styles | ({str(self.time_column): style} if style else {})
+        """The notation of the inputs, and the order of day and month in the time column."""
+        name = str(self.time_column)
+        style = self.table.columns[name].style if self.has_dates else {}
+        return super().styles | ({name: style} if style else {})
 
     @cached_property
     def sorted_rows(self) -> SortedRows:
