@@ -28,8 +28,6 @@ from torch import nn
 from benchmarks import ROOT
 from benchmarks.rows import machine, write_between
 from roleml import federated
-from roleml.library.algorithms.base import LocalTraining
-from roleml.library.algorithms.scaffold import Scaffold
 from roleml.library.data.builtin.mnist import read_parts
 from roleml.library.data.splits.divisions import Division
 
@@ -40,18 +38,6 @@ BEGIN, END = "<!-- made by make papers: begin -->", "<!-- made by make papers: e
 Array = npt.NDArray[Any]
 Samples = tuple[Array, Array]
 Options = dict[str, Any]
-
-
-class FreshFedAvg(federated.Algorithm):
-    """Clients begin each round without momentum, as in NIID-Bench. By default, they would keep it."""
-
-    def train(self, local: LocalTraining, state: Any) -> tuple[Any, Any]:
-        local.model.optimizer.state.clear()
-        return super().train(local, state)
-
-
-class FreshScaffold(FreshFedAvg, Scaffold):
-    """The same for SCAFFOLD."""
 
 
 class CappedDirichlet(Division):
@@ -96,7 +82,7 @@ def synthetic_clients(seed: int, clients: int = 30) -> list[Samples]:
     return made
 
 
-def niid_bench(algorithm: type[federated.Algorithm], folder: Path, _seed: int) -> Options:
+def niid_bench(algorithm: str, folder: Path, _seed: int) -> Options:
     model = nn.Sequential(
         *(nn.Conv2d(1, 6, 5), nn.MaxPool2d(2), nn.ReLU()),  # as with ReLU first, but faster
         *(nn.Conv2d(6, 16, 5), nn.MaxPool2d(2), nn.ReLU(), nn.Flatten()),
@@ -111,6 +97,7 @@ def niid_bench(algorithm: type[federated.Algorithm], folder: Path, _seed: int) -
         "batch_size": 64,
         "lr": 0.01,
         "optimizer": {"type": "sgd", "options": {"momentum": 0.9, "weight_decay": 1e-5}},
+        "reset_optimizer": True,
     }
 
 
@@ -164,10 +151,8 @@ class Paper(NamedTuple):
 
 
 PAPERS = {
-    "niid-fedavg": Paper("NIID-Bench, FedAvg", "88.09 ± 0.29", 50, partial(niid_bench, FreshFedAvg), True),
-    "niid-scaffold": Paper(
-        "NIID-Bench, SCAFFOLD", "88.44 ± 0.25", 50, partial(niid_bench, FreshScaffold), True
-    ),
+    "niid-fedavg": Paper("NIID-Bench, FedAvg", "88.09 ± 0.29", 50, partial(niid_bench, "fedavg"), True),
+    "niid-scaffold": Paper("NIID-Bench, SCAFFOLD", "88.44 ± 0.25", 50, partial(niid_bench, "scaffold"), True),
     "dp-sgd": Paper("DP-SGD, epsilon 3", "86.0", 40, handcrafted_dp),
     "synthetic": Paper("Synthetic(1,1), FedAvg", "above 60", 200, synthetic),
 }

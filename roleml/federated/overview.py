@@ -354,6 +354,8 @@ class Overview:
             text += f", {counted(options.epochs, 'local epoch')}"
         if self.plan.rates:
             text += f"; lr from {describe_schedule(self.plan.rates)}{self._listed_rounds(self.plan.rates)}"
+        if options.reset_optimizer:
+            text += "; a new optimiser in each round"
         for name, words in _OPTION_WORDS.items():
             value = getattr(options, name)
             if value is not None:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import Any
 
 from roleml.shared.accounting.scopes import current_scope
 
@@ -13,6 +14,10 @@ training_pace: ContextVar[Callable[[float, float], None] | None] = ContextVar(
     "roleml_training_pace", default=None
 )
 """The function behind `pace_training`. A simulation sets it for the handlers of a device with a cost."""
+run_at_device_speed: ContextVar[Callable[[Callable[[], Any]], Any]] = ContextVar(
+    "roleml_run_at_device_speed", default=lambda work: work()
+)
+"""A function that runs a part of a measurement, and charges it to the simulated device as training."""
 
 
 @contextmanager

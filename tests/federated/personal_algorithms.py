@@ -1,4 +1,4 @@
-"""Ditto as a user would write it, without methods for checkpoints."""
+"""Ditto and fine-tuning as a user would write them, without methods for checkpoints."""
 
 from __future__ import annotations
 
@@ -22,3 +22,11 @@ class Undeclared(Algorithm):
 
 class Declared(Undeclared):
     has_personal_model = True
+
+
+class FineTuned(Algorithm):
+    personalizes_before_tests = True
+
+    def personalize_copy(self, local):
+        local.train()
+        local.train()

@@ -23,6 +23,7 @@ from roleml import federated
 from roleml.library.frameworks.table import FRAMEWORKS
 from roleml.library.rounds.coordinating import BaseCoordinator
 from tests import four_methods
+from tests.federated.personal_algorithms import FineTuned
 from tests.frameworks import keras_models, lightning_models, toy_framework
 from tests.frameworks.samples import points
 from tests.kills import BETWEEN_ROUNDS, WITHIN_ROUND, copying_checkpoints
@@ -240,3 +241,12 @@ def test_a_failed_run_predicts_with_its_last_model(study: Study, monkeypatch: py
     with pytest.raises(rml.HandlerError, match="division"):
         study.train("failing", output="failed")
     study.assert_predicts_like_whole(study.load("failed"))
+
+
+@for_each_kind(["keras", "pretrained"])
+def test_personalising_changes_no_later_round(study: Study) -> None:
+    validated = {"validation": study.kind.samples(30, 5), "per_round": 1, "checkpoint": None, "resume": False}
+    tuned, usual = (study.train(algorithm=each, **validated) for each in (FineTuned, "fedavg"))
+    losses = [[each.get("val_loss") for each in run.metrics] for run in (tuned, usual)]
+    rounds = min(map(len, losses))  # a solver may end early
+    assert losses[0][:rounds] == losses[1][:rounds]

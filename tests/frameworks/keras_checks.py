@@ -56,6 +56,16 @@ def test_a_missing_device_falls_back_to_the_cpu_with_the_weights_of_its_own_fit(
     assert_same(run.model, fit(model, CLIENTS[0], epochs=3))
 
 
+@pytest.mark.each_backend
+def test_reset_optimizer_equals_compiling_again_for_each_round() -> None:
+    expected = build()
+    for _ in range(3):
+        expected.compile(keras.optimizers.Adagrad(0.1), expected.loss)
+        fit(expected, CLIENTS[0], epochs=2)
+    model = build(optimizer=keras.optimizers.Adagrad(0.1))
+    assert_same(train_in_order(model, CLIENTS[:1], epochs=2, reset_optimizer=True).model, expected)
+
+
 def averaging() -> Any:
     return build(optimizer=keras.optimizers.Adam(0.05, use_ema=True, ema_momentum=0.9))
 

@@ -24,6 +24,7 @@ from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.rounds.results.evaluation import Measuring
 from roleml.library.trainers.local_testing import restoring_model
 from roleml.messaging.codec import Codec
+from tests.federated.personal_algorithms import FineTuned
 from tests.frameworks import lightning_models as mine
 from tests.frameworks.samples import (
     CLIENTS,
@@ -62,6 +63,27 @@ def test_one_client_ends_with_the_weights_of_its_own_fit(cls: Any) -> None:
     module = cls()
     run = train_in_order(module, CLIENTS[:1], epochs=2, test=points(20))
     assert_same(run.model, fit(module, CLIENTS[0], epochs=6))
+
+
+class Forgetting(mine.Classifier):
+    def on_train_epoch_start(self) -> None:
+        if self.current_epoch % 2 == 0:
+            self.trainer.optimizers[0].state.clear()
+
+
+def test_reset_optimizer_clears_the_modules_own_optimiser_also_after_a_resume() -> None:
+    options = {"epochs": 2, "reset_optimizer": True, "checkpoint": "saved", "resume": True}
+    train_in_order(mine.Classifier, CLIENTS[:1], rounds=1, **options)
+    run = train_in_order(mine.Classifier, CLIENTS[:1], **options)
+    assert_same(run.model, fit(Forgetting(), CLIENTS[0], epochs=6))
+
+
+@pytest.mark.parametrize("cls", [mine.OneCycle, mine.WithHooks, mine.MovingAverage])
+def test_personalising_leaves_the_training_of_a_module_alone(cls: Any) -> None:
+    options = {"validation": points(20), "per_round": 1, "rounds": 2}
+    tuned, usual = (train_in_order(cls, algorithm=each, **options) for each in (FineTuned, "fedavg"))
+    assert [each["val_loss"] for each in tuned.metrics] == [each["val_loss"] for each in usual.metrics]
+    assert tuned.result["clients.val_loss.count"] == 2
 
 
 ACROSS_ROUNDS = [

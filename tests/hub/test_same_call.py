@@ -421,6 +421,7 @@ def test_sites_learn_the_same_answers_as_a_simulation(world: World, mine: Any) -
         pytest.param("ditto", {}, marks=pytest.mark.long),
         ("site_algorithms.Declared", {}),
         ("site_algorithms.Undeclared", {"test": 0.2}),
+        ("site_algorithms.FineTuned", {"test": 0.2, "optimizer": "adam", "reset_optimizer": True}),
     ],
 )
 def test_a_personal_model_stays_at_its_site(world: World, mine: Any, algorithm: Any, further: Any) -> None:

@@ -62,6 +62,11 @@ class Leader(Coordinator):
 class Declared(Ditto):
     has_personal_model = True
 
+class Tuned(Ditto):
+    personalizes_before_tests = True
+
+    def personalize_copy(self, local): ...
+
 class Star(Architecture):
     def build(self, setup):
         return {
@@ -136,6 +141,8 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
         {"model": "sklearn.linear_model.Lasso", "target": "a", "task": "regression"},
     ),
     ("has_personal_model", {**LINEAR, "algorithm": "released_star.Declared"}),
+    ("personalize_copy", {**LINEAR, "algorithm": "released_star.Tuned"}),
+    ("reset_optimizer", {"reset_optimizer": True}),
     ("valid", {"valid": {"a": [0, 5]}}),
     ("windows", {"window": 3}),
     ("windows", {"data": "s.csv", "target": "a", "window": 3, "horizon": 2, "stride": 2, "series": "file"}),
@@ -149,7 +156,7 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("open runs", {"per_round": 2, "fleet": {"open": True, "draw_seed": -1}}),  # only the hub needs the key
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = set()
+UNRELEASED: set[str] = {"personalize_copy", "reset_optimizer"}
 
 
 @pytest.fixture(autouse=True)

@@ -66,6 +66,8 @@ def needed_features(
             _keeps_whole_layers(options_of(role).get("algorithm"), sampled) for role in roles
         ),
         "has_personal_model": sampled is not None and _declares_personal_model(sampled.method.algorithm),
+        "personalize_copy": any(_personalizes(options_of(role).get("algorithm")) for role in roles),
+        "reset_optimizer": any(map(_resets_optimizer, roles)),
         "answers and messages": any(map(_reads_conversations, readings_in(roles))),
         "windows": any(options.get("window") for options in readings_in(roles)),
         "learning without labels": any(map(_learns_without_labels, roles)),
@@ -149,6 +151,23 @@ def _declares_personal_model(spec: Any) -> bool:
     algorithm = registry.make_algorithm(spec)
     is_declared = algorithm.has_personal_model is True and registry.is_validated_by_clients(algorithm)
     return is_declared and algorithm.spec["type"] not in registry.ALGORITHMS
+
+
+def _personalizes(spec: Any) -> bool:
+    """Return True for a user's algorithm that trains before tests, which earlier releases would not do."""
+    module, _, name = type_of(spec).rpartition(".")  # the check of the run has imported the module
+    cls = getattr(sys.modules.get(module), name, None)
+    if not isinstance(cls, type):
+        return False
+    from roleml.library.algorithms import Algorithm, registry  # needs NumPy
+
+    return issubclass(cls, Algorithm) and registry.personalizes(registry.make_algorithm(spec))
+
+
+def _resets_optimizer(role: Any) -> bool:
+    """Return True if a trainer of the library has this option. Other classes may have such an option too."""
+    is_trainer = is_class(role, "epoch") or is_class(role, "record-trainer")
+    return is_trainer and "reset_optimizer" in options_of(role)
 
 
 def _sums_scores_of_images(roles: list[Any]) -> bool:

@@ -147,8 +147,12 @@ class Algorithm:
 
     has_personal_model = False
     """True if `train` sets `personal`. The clients' scores then choose the round, and their models are saved.
+    """
 
-    For these three flags, only the value True counts. A subclass may use their names for something else.
+    personalizes_before_tests = False
+    """True if clients call `personalize_copy`. Their scores then choose the round, and its models are saved.
+
+    For these four flags, only the value True counts. A subclass may use their names for something else.
     """
 
     entries = Added(Entries(), Entries)
@@ -175,7 +179,8 @@ class Algorithm:
 
     def options(self) -> dict[str, Any]:
         """Return additional arguments for each client's task `train2`."""
-        return {"algorithm": self.spec} if declared(self, "changes_training") else {}
+        is_needed = declared(self, "changes_training") or self.personalizes_before_tests is True
+        return {"algorithm": self.spec} if is_needed else {}
 
     def state(self) -> Any:
         """Return the `state` that is passed to `train` at each client of this round, or None."""
@@ -216,6 +221,15 @@ class Algorithm:
         """
         local.train()
         return local.model.get_params(), None
+
+    def personalize_copy(self, local: LocalTraining) -> None:
+        """Turn `local.model`, the model that is being tested, into this client's personal model.
+
+        With `personalizes_before_tests`, a client calls this before each validation and test, and before its
+        model is stored. `local.train` trains for one whole epoch, with a new optimiser and the model's own
+        rate. The client then restores its model and its order of samples. `self` is a copy, which is dropped.
+        """
+        raise NotImplementedError
 
     # at both
 

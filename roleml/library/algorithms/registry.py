@@ -58,17 +58,28 @@ def make_algorithm(spec: Any = None) -> Algorithm:
     algorithm.spec = {"type": name_of(type(algorithm)), "options": dict(options or {})}
     algorithm._initial_attributes = _attributes(algorithm)
     _warn_of_misspelt_methods(type(algorithm))
+    _check_personalization(algorithm)
     return algorithm
+
+
+def personalizes(algorithm: Algorithm) -> bool:
+    """Return True if an algorithm's clients adapt the model before they test it."""
+    return algorithm.personalizes_before_tests is True
+
+
+def personalization_args(algorithm: Algorithm) -> dict[str, Any]:
+    """Return the args with which a client's test, or its storing of a model, calls `personalize_copy`."""
+    return {"personalize_with": algorithm.spec} if personalizes(algorithm) else {}
 
 
 def has_personal_models(algorithm: Algorithm) -> bool:
     """Return True if an algorithm declares personal layers or a personal model."""
-    return algorithm.partial is True or algorithm.has_personal_model is True
+    return algorithm.partial is True or algorithm.has_personal_model is True or personalizes(algorithm)
 
 
 def is_validated_by_clients(algorithm: Algorithm) -> bool:
     """Return True if the scores of the clients' personal models choose a run's round, not the server's."""
-    if algorithm.partial is True:
+    if algorithm.partial is True or personalizes(algorithm):
         return True
     return algorithm.has_personal_model is True and not only_inherits_declaration(algorithm)
 
@@ -82,6 +93,8 @@ def needs_fixed_clients(algorithm: Algorithm) -> str:
     """Return why an algorithm cannot work with the changing clients of an open run, or ""."""
     if isinstance(algorithm, Scaffold):
         return "resets its correction whenever a client leaves"
+    if personalizes(algorithm):
+        return "stores a personal model at each site, and most sites of a fleet are absent at the end"
     if has_personal_models(algorithm):
         return "gives each site a personal model, and most sites of a fleet would have none, or an old one"
     return ""
@@ -145,9 +158,7 @@ def unsaved_attributes(algorithm: Algorithm) -> list[str]:
 @OptionalSearch("the layers that the algorithm leaves out")
 def warn_of_undeclared_layers(algorithm: Algorithm, names: Collection[str], travelling: Any) -> None:
     """Warn if `travelling` lacks some of a model's `names`, and the algorithm does not set `partial`."""
-    owners = (algorithm, *type(algorithm).__mro__)
-    is_declared = any("partial" in vars(owner) for owner in owners if owner is not Algorithm)
-    if is_declared or not isinstance(travelling, Mapping):
+    if _is_set(algorithm, "partial") or not isinstance(travelling, Mapping):
         return
     left_out = [repr(name) for name in names if name not in travelling]
     if left_out:
@@ -167,6 +178,29 @@ def warn_of_unset_personal_model(algorithm: Algorithm) -> None:
             f"{type(algorithm).__qualname__} declares 'has_personal_model', but its 'train' has not set "
             "'self.personal'; until it does, the shared model stands in for a client's personal one",
         )
+
+
+def _check_personalization(algorithm: Algorithm) -> None:
+    """Raise TypeError for `personalizes_before_tests` without its method. Warn of the method alone."""
+    cls = type(algorithm)
+    if _inherits(cls, "personalize_copy"):
+        if personalizes(algorithm):
+            raise TypeError(
+                f"{cls.__qualname__} declares 'personalizes_before_tests'; give it the method "
+                "'personalize_copy(self, local)'"
+            )
+    elif not _is_set(algorithm, "personalizes_before_tests"):
+        warn_once(
+            logger,
+            f"clients do not call {cls.__qualname__}.personalize_copy before their tests; declare "
+            "'personalizes_before_tests = True' if they should, and else False",
+        )
+
+
+def _is_set(algorithm: Algorithm, name: str) -> bool:
+    """Return True if an algorithm or its subclass sets an attribute, even to the default."""
+    owners = (algorithm, *type(algorithm).__mro__)
+    return any(name in vars(owner) for owner in owners if owner is not Algorithm)
 
 
 def _lacking(cls: type[Algorithm]) -> list[str]:

@@ -9,6 +9,7 @@ from typing import Any
 
 from roleml.core.advisories import OptionalSearch
 from roleml.core.logs import warn_once
+from roleml.shared.errors import option_error
 
 logger = logging.getLogger("roleml.models")
 
@@ -18,6 +19,7 @@ BASE_LR = "base_lr"
 LOCAL_STEPS = "rml_local_steps"
 #: The options of a run that change how torch gets from a loss to a step: see `StepOptions`.
 STEP_OPTIONS = ("precision", "accumulate", "max_grad_norm")
+UNKNOWN_OPTIMIZER = "which has no optimiser that RoleML knows"
 
 
 def takes_named_parameters(optimizer: Any) -> bool:
@@ -47,3 +49,17 @@ def warn_of_high_rate(lr: float, optimizer: Any, own_rate: float) -> None:
             f"'lr' raises the rate of the model's own {name} from {own_rate:.3g} to {lr:.3g}; if that rate "
             "is meant for SGD, add 'optimizer: sgd'",
         )
+
+
+def can_reset_optimizer(model: object) -> bool:
+    """Return True if a model, or a class of models, can begin again with an optimiser without state."""
+    return hasattr(model, "_forget_optimizer_state")
+
+
+def reset_optimizer(model: Any) -> None:
+    """Clear the state of a model's optimisers, such as their momentum. Raises ValueError if it cannot."""
+    if not can_reset_optimizer(model):
+        raise option_error(
+            "reset_optimizer", f"has no effect on {type(model).__qualname__}, {UNKNOWN_OPTIMIZER}; remove it"
+        )
+    model._forget_optimizer_state()

@@ -169,6 +169,9 @@ class MLPClassifierModel:
                 )
         for name, array in current.items():
             array[...] = params[name]
+        self._forget_optimizer_state()
+
+    def _forget_optimizer_state(self) -> None:
         self._velocities = None
 
     def state_dict(self) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import copy
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 from roleml.core.actor.actor import is_simulated
@@ -14,6 +14,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, Service, Task
 from roleml.core.role.elements import Element
+from roleml.core.role.exceptions import CallerError
 from roleml.library.data.generic.bases import IterableDataset
 from roleml.library.data.generic.views import DatasetViewFactory
 from roleml.library.declarations import declared
@@ -24,6 +25,7 @@ from roleml.library.trainers.local_testing import LocalTester
 from roleml.library.trainers.local_training import ParamLoader
 from roleml.library.trainers.personal import KeptLayers
 from roleml.library.trainers.saved_state import params_to_save
+from roleml.shared.training_time import run_at_device_speed
 
 
 class BaseModelMaintainer(Role):
@@ -127,12 +129,14 @@ class BaseModelMaintainer(Role):
         part: str | None = None,
         scores: Sequence[str] = (),
         layers: str | None = None,
+        personalize_with: Mapping[str, Any] | None = None,
     ) -> dict[str, Any]:
         """Test a model, and return `{"data_size": 120, "metrics": {...}}`.
 
         If the algorithm gives this role its own model, that model is tested. Otherwise, it is the model with
         the parameters in `update`. For names missing in `update`, the current values of this role's model are
         used, or those that `keep_personal_layers` has kept with the label `layers`. The model is not changed.
+        `personalize_with` is the `spec` of an algorithm, whose `personalize_copy` first adapts that model.
 
         If there is a `dataset_validation`, it is used unless `part` is `test`, and the answer names the
         `part`. With `scores`, the answer has the counts of a `Tally` as `tally`. The answer for the part
@@ -142,13 +146,13 @@ class BaseModelMaintainer(Role):
         """
         self.require_public()
         with self.lock:
-            loaded_model = self.__tester.loaded(self.__with_layers(update, layers), self._personal_state())
+            loaded_model = self.__loaded(update, layers, personalize_with, is_charged=True)
             answer, metrics = self.__tester.evaluate(
                 loaded_model, self.dataset_test, validation_data(self), part, scores
             )
             if part == "test" and answer["data_size"] and self.model_in_use.implemented:
                 own_data = self.dataset_in_use() if self.dataset_in_use.implemented else None
-                with self.__tester.loaded(self.__with_layers(update, layers), self._personal_state()):
+                with self.__loaded(update, layers, personalize_with):
                     answer["paired"] = self.model_in_use().compare(
                         self.model(), self.dataset_test(), own_data
                     )
@@ -157,19 +161,25 @@ class BaseModelMaintainer(Role):
         return answer
 
     @Task(expand=True, self_contained=True)
-    def store_personal_model(self, _: RoleInstanceID, update: Any, layers: str | None = None) -> Any:
+    def store_personal_model(
+        self,
+        _: RoleInstanceID,
+        update: Any,
+        layers: str | None = None,
+        personalize_with: Mapping[str, Any] | None = None,
+    ) -> Any:
         """Store the model that `evaluate` tests for this `update`. A site keeps it, and returns None.
 
         Elsewhere, return the model's parameters for the caller to store, without those that `update` has set.
         """
         if self.on_personal_model is None and (self.private or not is_simulated(self)):
             self.require_public()
-        with self.lock, self.__tester.loaded(self.__with_layers(update, layers), self._personal_state()):
+        with self.lock, self.__loaded(update, layers, personalize_with):
             if self.on_personal_model is not None:
                 self.on_personal_model(self.model())
                 return None
             params = self.model().get_params()
-            if self._personal_state() is None and isinstance(params, Mapping):
+            if self._personal_state() is None and personalize_with is None and isinstance(params, Mapping):
                 params = {name: value for name, value in params.items() if name not in update} or params
             return copy.deepcopy(params)
 
@@ -199,6 +209,20 @@ class BaseModelMaintainer(Role):
     @cached_property
     def _kept_personal_layers(self) -> KeptLayers:
         return KeptLayers()
+
+    def __loaded(
+        self, update: Any, layers: str | None, spec: Mapping[str, Any] | None, *, is_charged: bool = False
+    ) -> AbstractContextManager[None]:
+        """Return a context in which the model is the one that `evaluate` tests.
+
+        With `is_charged`, a simulated device needs time to personalise it with the algorithm `spec`.
+        """
+        adapt: Callable[[], None] | None = None
+        if spec is not None:
+            adapt = partial(self._personalize_before_test, spec)
+            if is_charged:
+                adapt = partial(run_at_device_speed.get(), adapt)
+        return self.__tester.loaded(self.__with_layers(update, layers), self._personal_state(), adapt)
 
     def __with_layers(self, update: Any, label: str | None) -> Any:
         """Return a server's parameters with the kept layers of a label. Raises CallerError without them."""
@@ -232,3 +256,7 @@ class BaseModelMaintainer(Role):
     def _personal_state(self) -> Any:
         """Return the state of a model that an algorithm keeps for this role alone, or None."""
         return None
+
+    def _personalize_before_test(self, spec: Mapping[str, Any]) -> None:
+        """Let the algorithm `spec` adapt the model to this role's training data."""
+        raise CallerError(f"{self.id} cannot train with the algorithm {spec['type']!r}; use EpochTrainer")

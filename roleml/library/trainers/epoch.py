@@ -19,6 +19,7 @@ from roleml.library.secure.role import HeldTerms
 from roleml.library.trainers.compat import answer_with_own_train
 from roleml.library.trainers.local_training import LocalTrainer, Request, drop_unused_gradients
 from roleml.library.trainers.memory import Memory
+from roleml.library.trainers.personalization import Personalization
 from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.trainers.saved_state import restore_shuffling, shuffling_states
 from roleml.library.trainers.summing import SummingTrainer, for_sum, update_for_sum
@@ -56,16 +57,23 @@ class EpochTrainer(SummingTrainer):
             answer_with_own_train(cls)
         super().__init_subclass__(**kwargs)
 
-    def __init__(self, algorithms: Sequence[type[Algorithm] | str] = (), updates: Sequence[Any] = ()) -> None:
+    def __init__(
+        self,
+        algorithms: Sequence[type[Algorithm] | str] = (),
+        updates: Sequence[Any] = (),
+        *,
+        reset_optimizer: bool = False,
+    ) -> None:
         """
         Args:
             algorithms: dotted names of algorithms that a server may select, in addition to those of the
                 library. A message cannot make this role import any others.
             updates: steps that a server must ask for, such as `[clip, noise]`. Otherwise this role does not
                 train. By default, the server decides alone.
+            reset_optimizer: begin each round without the optimiser's state, such as its momentum.
         """
         super().__init__()
-        self.__local = _Training(self, algorithms, updates)
+        self.__local = _Training(self, algorithms, updates, reset_optimizer=reset_optimizer)
 
     dataset: Element[Any] = Element(IterableDataset, default_constructor=DatasetViewFactory)
     planner: Element[TrainingPlanner] = Element(TrainingPlanner, default_constructor=FixedTrainingPlanner)
@@ -179,6 +187,9 @@ class EpochTrainer(SummingTrainer):
 
     def _personal_state(self) -> Any:
         return self.round_memory().algorithm.personal
+
+    def _personalize_before_test(self, spec: Mapping[str, Any]) -> None:
+        Personalization(self, self.__local).adapt(self.model(), self.dataset(), spec)
 
 
 def _at_role(name: str) -> Any:

@@ -60,24 +60,27 @@ class LocalTester:
         return metrics, self._passes.samples, test.tally
 
     @contextmanager
-    def loaded(self, update: Any, personal: Any) -> Iterator[None]:
+    def loaded(self, update: Any, personal: Any, adapt: Callable[[], None] | None = None) -> Iterator[None]:
         """Give the model an algorithm's `personal` state, or else the parameters in `update`, within a block.
 
-        If both are None, the model stays as it is.
+        If both are None, the model keeps its own. `adapt` may then train it, which is undone too.
         """
-        if personal is None and update is None:
+        if personal is None and update is None and adapt is None:
             yield
             return
         model = self._get_model()
-        with nullcontext() if personal is None and _is_restored_later.get() else restoring_model(model):
-            if personal is None:
-                self._loader.load(model, update)
-            else:
+        is_restored_later = personal is None and adapt is None and _is_restored_later.get()
+        with nullcontext() if is_restored_later else restoring_model(model):
+            if personal is not None:
                 with explaining_personal_form(model, lambda: personal):
                     if hasattr(model, "load_state_dict"):
                         model.load_state_dict(personal)
                     else:
                         model.set_params(copy.deepcopy(personal))
+            elif update is not None:
+                self._loader.load(model, update)
+            if adapt is not None:
+                adapt()
             yield
 
     def evaluate(

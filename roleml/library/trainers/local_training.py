@@ -25,7 +25,11 @@ from roleml.library.algorithms import (
     saved_state,
 )
 from roleml.library.algorithms.fedprox import mu_of
-from roleml.library.algorithms.registry import is_validated_by_clients, warn_of_unset_personal_model
+from roleml.library.algorithms.registry import (
+    is_validated_by_clients,
+    personalizes,
+    warn_of_unset_personal_model,
+)
 from roleml.library.data.batching.batches import Batches
 from roleml.library.data.batching.stream_batches import StoredStreamBatches
 from roleml.library.data.generic.counting import Passes, count_samples, shown_pass
@@ -35,7 +39,7 @@ from roleml.library.models.bases import PartsWriteable
 from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.models.entries import Entries
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
-from roleml.library.models.optimizers import LOCAL_STEPS
+from roleml.library.models.optimizers import LOCAL_STEPS, reset_optimizer
 from roleml.library.models.turns import on_device
 from roleml.library.rounds.sums.changed_frozen import CHANGED_FROZEN
 from roleml.library.rounds.transfers.model_version import permit_steps
@@ -107,6 +111,7 @@ class LocalTrainer:
         updates: Sequence[Any] = (),
         *,
         client: RoleInstanceID | None = None,
+        reset_optimizer: bool = False,
     ) -> None:
         """
         Args:
@@ -114,6 +119,7 @@ class LocalTrainer:
             algorithms: the algorithms that a server may select, in addition to those of the library.
             updates: steps that a server must ask for: see `Sender`.
             client: the client's name, if the role stands for several. Random numbers depend on it.
+            reset_optimizer: begin each round without the optimiser's state, such as its momentum.
         """
         if client is None:
             self._role = role
@@ -127,6 +133,7 @@ class LocalTrainer:
         """The current or last epoch, counted from 0 over all rounds; -1 before the first."""
         self.passes = Passes()
         self._warned_of_size = False
+        self.__resets_optimizer = reset_optimizer
         #: with `local_steps`, the place in the data of each model that an algorithm trains, by its prefix
         self.__positions: dict[str, DataPosition] = {}
 
@@ -161,6 +168,8 @@ class LocalTrainer:
         algorithm = self.use(request.algorithm)
         sent = request.update
         algorithm.require_hooks(type(model))
+        if personalizes(algorithm):  # its first test may come many rounds later
+            self._require_personalizable(data)
         self.memory().updates = self.updates.pipeline
         # the steps compare with the server's model, and a model may change the arrays that it gets
         self.load(model, copy_to_disk(sent) if self.updates.pipeline else sent, request.caller)
@@ -191,8 +200,13 @@ class LocalTrainer:
             own_steps.samples_of_model_loop += (self.passes.samples or 0) * request.num_epochs
             return metrics
 
+        trained_prefixes = {""}
+
         def run_in_turn(prefix: str) -> dict[str, Any]:
             own_steps.before_model_loop()
+            if self.__resets_optimizer and prefix not in trained_prefixes:  # such as a personal model
+                reset_optimizer(model)
+            trained_prefixes.add(prefix)
             with turn_for_epochs(model):
                 return run(prefix)
 
@@ -207,7 +221,8 @@ class LocalTrainer:
         statistics = _fixed_statistics(model) if self.private else nullcontext()
         had_personal = algorithm.personal is not None
         explaining = explaining_personal_form(model, lambda: algorithm.personal)
-        with statistics, as_client(self._role, data, round_number), explaining:
+        optimizer = _with_new_optimizer(model) if self.__resets_optimizer else nullcontext()
+        with statistics, as_client(self._role, data, round_number), explaining, optimizer:
             returned = train_with_algorithm(algorithm, local, request.state, own_steps)
         if own_steps.epochs:
             own_steps.check_options(type(algorithm).__qualname__, request.num_epochs)
@@ -260,6 +275,18 @@ class LocalTrainer:
         if state is None:
             return answer
         return {**answer, "state": state}
+
+    def _require_personalizable(self, data: Any) -> None:
+        """Raise CallerError if this client must not, or cannot, train a copy of its model before a test."""
+        self._role.require(
+            not self.private, f"{self._role.id} sends only updates with noise, so it tests no personal model"
+        )
+        self.require_visible_batches()
+        self._role.require(
+            not hasattr(data, "next_batches"),
+            "'personalize_copy' trains for whole epochs, and a stream that is not stored may have no end; "
+            "use a dataset with an index",
+        )
 
     def _require_mergeable(self, frozen: FrozenRecord, algorithm: Algorithm) -> None:
         """Raise ValueError if frozen weights have changed, and the server's model would not follow them."""
@@ -351,13 +378,17 @@ class LocalTrainer:
         spec = spec or Algorithm.spec
         memory = self.memory()
         if spec != memory.algorithm.spec:
-            self._role.require(
-                spec["type"] in self.algorithms,
-                f"role {self._role.name!r} may not use the algorithm {spec['type']!r}: allow it in the "
-                f"options of the role, with 'algorithms: [{spec['type']}]'",
-            )
-            memory.algorithm = make_algorithm({**spec, "type": self.algorithms[spec["type"]]})
+            memory.algorithm = self._make_allowed_algorithm(spec)
         return memory.algorithm
+
+    def _make_allowed_algorithm(self, spec: Mapping[str, Any]) -> Algorithm:
+        """Make the algorithm that a server names. Raises CallerError unless this client allows it."""
+        self._role.require(
+            spec["type"] in self.algorithms,
+            f"role {self._role.name!r} may not use the algorithm {spec['type']!r}: allow it in the "
+            f"options of the role, with 'algorithms: [{spec['type']}]'",
+        )
+        return make_algorithm({**spec, "type": self.algorithms[spec["type"]]})
 
     def count(self, data: Any) -> int | None:
         """Return the number of samples, or None while it is unknown."""
@@ -533,6 +564,16 @@ def drop_unused_gradients(model: Any, algorithm: Algorithm) -> None:
     trains_as_usual = declared(model, "trains_as_usual") and declared(algorithm, "trains_as_usual")
     if trains_as_usual and declared(model, "can_drop_gradients"):
         model.drop_gradients()
+
+
+@contextmanager
+def _with_new_optimizer(model: Any) -> Iterator[None]:
+    """Clear the optimiser's state before a round. Do so afterwards too, so that no stack or file gets it."""
+    reset_optimizer(model)
+    try:
+        yield
+    finally:
+        reset_optimizer(model)
 
 
 def _fill_missing_entries(

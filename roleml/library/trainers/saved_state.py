@@ -40,25 +40,22 @@ def _warn_of_unsaved_parts(model: Any, logger: logging.Logger) -> None:
 
 def shuffling_states(dataset: Element[Any], epoch: int) -> list[Any]:
     """Return the states of the generators with which a `DataLoader` shuffles. Before epoch 0, return none."""
-    if epoch < 0:
+    if epoch < 0 or "torch.utils.data" not in sys.modules or not dataset.implemented:
         return []
-    return [generator.get_state() for generator in _shuffling_generators(dataset)]
+    return [generator.get_state() for generator in shuffling_generators(dataset())]
 
 
 def restore_shuffling(dataset: Element[Any], states: Sequence[Any] | None) -> None:
     """Give the generators of a `DataLoader` the result of `shuffling_states`."""
-    if states:
-        for generator, state in zip(_shuffling_generators(dataset), states, strict=False):
+    if states and dataset.implemented:
+        for generator, state in zip(shuffling_generators(dataset()), states, strict=False):
             generator.set_state(state)
 
 
-def _shuffling_generators(dataset: Element[Any]) -> list[Any]:
+def shuffling_generators(loader: Any) -> list[Any]:
     """Return the torch generators of a `DataLoader` and its samplers. Other datasets have none."""
     torch_data = sys.modules.get("torch.utils.data")
-    if torch_data is None or not dataset.implemented:
-        return []
-    loader = dataset()
-    if not isinstance(loader, torch_data.DataLoader):
+    if torch_data is None or not isinstance(loader, torch_data.DataLoader):
         return []
     users = (loader, loader.sampler, getattr(loader.batch_sampler, "sampler", None))
     found = (getattr(user, "generator", None) for user in users)

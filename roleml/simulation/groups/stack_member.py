@@ -176,6 +176,9 @@ class _FinishedModel:
     def set_params(self, params: Any) -> None:
         """Ignore the parameters of the request, from which the stack has started."""
 
+    def _forget_optimizer_state(self) -> None:
+        """Do nothing, since this training has left no state."""
+
 
 class _PrefetchedBatches:
     """One pass over a dataset, whose batches are read in advance up to a number of bytes."""

@@ -15,7 +15,7 @@ from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
 from roleml.shared.accounting.notes import MEASUREMENT
 from roleml.shared.accounting.scopes import current_purpose
-from roleml.shared.training_time import training_pace
+from roleml.shared.training_time import run_at_device_speed, training_pace
 from roleml.simulation.simulated_devices.device import TRAINED, Device
 from roleml.simulation.simulated_devices.timeline import Timeline
 
@@ -29,7 +29,7 @@ class Pacer:
     If a handler calls its own actor, the processor time is counted only once.
 
     With ``seconds`` for its channel, the thread pauses after a handler until that much time has passed.
-    Measurements are never slowed.
+    Measurements are not slowed, except for the training that they pass to `run_at_device_speed`.
     """
 
     def __init__(self, device: Device, timeline: Timeline, seen: set[str] | None = None) -> None:
@@ -47,14 +47,24 @@ class Pacer:
 
     def __call__(self, request: Request, work: Callable[[], Any]) -> Any:
         """Run the handler `work`, pause for the extra time of the device, and return its result."""
-        if request.kind is Kind.CONTROL or current_purpose.get() == MEASUREMENT:
+        if request.kind is Kind.CONTROL:
             return work()
+        if current_purpose.get() == MEASUREMENT:
+            token = run_at_device_speed.set(self._run_slowly)
+            try:
+                return work()
+            finally:
+                run_at_device_speed.reset(token)
         if request.target[1] != NATIVE_ROLE_NAME:
             self._seen.add(request.channel)
+        return self._run_slowly(work, request.channel)
+
+    def _run_slowly(self, work: Callable[[], Any], channel: str = "") -> Any:
+        """Run `work` at the device's speed, and for at least the `seconds` of a channel."""
         if not self._timeline.runs:
             return work()
         outermost = not getattr(self._within, "handler", False)
-        least_s = self._draw_minimum_duration_s(request.channel)
+        least_s = self._draw_minimum_duration_s(channel)
         self._within.handler = True
         scales = outermost and self._slowdown > 0
         began_s = self._timeline.now_s

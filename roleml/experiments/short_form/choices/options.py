@@ -169,6 +169,13 @@ class Training(DataOptions):
             group=HelpGroup.ROUNDS,
         ),
     ] = None
+    reset_optimizer: Annotated[
+        bool | None,
+        Option(
+            "begin each round with a new optimiser, without momentum; by default, clients keep its state",
+            group=HelpGroup.ROUNDS,
+        ),
+    ] = None
     lr: Annotated[
         Any,
         Option(

@@ -17,9 +17,10 @@ from roleml.experiments.short_form.choices.methods import (
 )
 from roleml.experiments.short_form.choices.plan_options import PlanOptions
 from roleml.library.algorithms import ALGORITHMS, Algorithm
-from roleml.library.algorithms.registry import make_algorithm
+from roleml.library.algorithms.registry import make_algorithm, personalizes
 from roleml.library.architectures import Architecture
 from roleml.library.models.optimizers import STEP_OPTIONS
+from roleml.shared.errors import option_error
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -62,6 +63,8 @@ def resolve_choices(plan: PlanOptions) -> Choices:
             raise ValueError(f"{changes}, and a script makes these itself; use fedavg or fedadam")
         if plan.options.fit and not fit_takes_optimizer:
             raise ValueError(f"{changes}; give 'fit' the parameter 'optimizer', and train with it")
+    if personalizes(algorithm) and plan.options.script:
+        raise option_error("algorithm", f"is {name}, which trains before each test; remove 'script'")
     steps = steps_of(plan, of_changes=False)
     features = list(used_features(plan, algorithm, merging, steps))
     architecture = architecture_of(plan, features)
@@ -80,9 +83,10 @@ def resolve_choices(plan: PlanOptions) -> Choices:
 
 def refuse_unused_training_options(plan: PlanOptions, choices: Choices) -> None:
     """Raise ValueError for an option that the training loop would ignore, such as `lr` with a `script`."""
+    of_optimizer = {"lr", "optimizer", "reset_optimizer"}
     if plan.options.script:
         plan.refuse(
-            {"epochs", "local_steps", "lr", "optimizer", "fit", *STEP_OPTIONS},
+            {"epochs", "local_steps", "fit", *of_optimizer, *STEP_OPTIONS},
             "with 'script', which trains in its own way",
         )
     else:
@@ -94,4 +98,4 @@ def refuse_unused_training_options(plan: PlanOptions, choices: Choices) -> None:
     if plan.options.stack > 1:
         plan.refuse(STEP_OPTIONS, "with 'stack', which makes plain steps")
     if plan.options.fit and not choices.fit_takes_optimizer:
-        plan.refuse({"lr", "optimizer"}, "unless 'fit' has the parameter 'optimizer'")
+        plan.refuse(of_optimizer, "unless 'fit' has the parameter 'optimizer'")

@@ -42,7 +42,7 @@ from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.frameworks.scikit_learn.options import UNTIL_CONVERGED
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.elements import with_restoring
-from roleml.library.models.optimizers import LOCAL_STEPS
+from roleml.library.models.optimizers import LOCAL_STEPS, UNKNOWN_OPTIMIZER, can_reset_optimizer
 from roleml.library.prediction.client_weights import OWN_MODELS, PERSONAL_MODELS
 from roleml.library.rounds.results.personal_models import PersonalModels
 from roleml.library.rounds.results.solver import MOST_ROUNDS
@@ -257,6 +257,10 @@ def _trainer_role(plan: PlanOptions, choices: Choices, decisions: Decisions) -> 
         trainer |= {"class": "record-trainer", "options": dp_sgd_options(plan, choices, model)}
     if choices.own_algorithm:
         trainer["options"] = {**trainer.get("options", {}), "algorithms": [choices.own_algorithm]}
+    if plan.options.reset_optimizer and decisions.model is not None:
+        if not can_reset_optimizer(as_definition(decisions.model.wrapper)):
+            plan.refuse({"reset_optimizer"}, f"on this model, {UNKNOWN_OPTIMIZER}")
+        trainer["options"] = {**trainer.get("options", {}), "reset_optimizer": True}
     return trainer
 
 

@@ -67,6 +67,9 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
         has_steps = value_at(setup.options, "schedules", LOCAL_STEPS)
         if has_steps and not any(it.names[-1] == LOCAL_STEPS for it in settings(layout)):
             raise option_error("architecture", f"is {name}, whose 'build' gives 'local_steps' to no role")
+        resets = value_at(setup.client_role, "options", "reset_optimizer")
+        if resets and "reset_optimizer" not in _words_in(layout):
+            raise option_error("architecture", f"is {name}, whose 'build' gives 'reset_optimizer' to no role")
         layout = _with_check_of_options(layout, actor, setup, architecture)
     # `fleet` sets a minimum number of real sites, so a simulation does not need it
     return {
@@ -182,11 +185,14 @@ def with_baselines(layout: Config, setup: Setup, choice: ModelChoice) -> Config:
             key: value for key, value in setup.elements["model"].items() if not key.startswith("serializer")
         }
         model["constructor_args"] = choice.framework.alone(choice.arguments)
-        return {
+        role = {
             "class": Setup.role(LoneTrainer)["class"],
             "callers": actor,
             "impl": {**trainer["impl"], "model": model},
         }
+        if value_at(trainer, "options", "reset_optimizer"):
+            role["options"] = {"reset_optimizer": True}
+        return role
 
     roles[ClientNames.ALL] = {**roles[ClientNames.ALL], ALONE: baseline_role(setup.client_role)}
     if setup.pooled_role is None:

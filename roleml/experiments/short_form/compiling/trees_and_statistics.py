@@ -40,6 +40,7 @@ _NETWORK_OPTIONS = {
     *"epochs loss optimizer fit evaluate script script_args per_round start_from device normalize".split(),
     *"enough at_least deadline_s wait_for_lost max_seconds merger".split(),
     "local_steps",
+    "reset_optimizer",
     *STEP_OPTIONS,
     "scale_target",
     "metric_mode",

@@ -321,6 +321,14 @@ class KerasModel:
             assign(self.network.optimizer.variables, state_dict["optimizer"])
             self._epochs_done = state_dict.get("epochs", 0)
 
+    def _forget_optimizer_state(self) -> None:
+        """Give the optimiser the variables of a new one, including its count of steps."""
+        with self._in_use():
+            optimizer = self.network.optimizer
+            new = type(optimizer).from_config(optimizer.get_config())
+            new.build(self.network.trainable_variables)
+            assign(optimizer.variables, values_of(new.variables))
+
     @contextmanager
     def fixed_statistics(self) -> Iterator[None]:
         """Freeze the statistics of batch normalisation in the context. Its scale and shift still learn."""

@@ -30,6 +30,7 @@ from roleml.library.frameworks.lightning.trainer import (
 from roleml.library.models.arrays import leaves
 from roleml.library.models.recognition import lightning_package_of
 from roleml.library.models.torch.attributes import deep_copy
+from roleml.library.models.torch.memory import clear_optimizer, clear_optimizer_state
 
 #: for each parameter group of an optimiser, the names of its parameters; None for one outside of the module
 GroupNames = list[list[str | None]]
@@ -76,6 +77,15 @@ class ClientFit:
         if self._live is None or progress.get("id") != self.progress["id"]:
             self._live = None
             self.progress = progress
+
+    def forget_optimizer_state(self) -> None:
+        """Clear the state of the live optimisers, and their saved states. Schedulers continue."""
+        held = [value for value in leaves(vars(self._module)) if isinstance(value, Optimizer)]
+        for optimizer in (*(self._live.optimizers if self._live else ()), *held):
+            clear_optimizer(optimizer)
+        for saved in (*self.progress.get("optimizers", ()), *self.progress.get("held", {}).values()):
+            if "param_groups" in saved:
+                clear_optimizer_state(saved["state"], saved["param_groups"])
 
     def run_epoch(self, trainer: Any, batches: Any, around_steps: Any) -> None:
         """Let a new trainer make the next epoch, whose steps run within the context `around_steps`."""

@@ -498,6 +498,19 @@ class LightningModel(ModuleModel):
         if own["added"]:
             self._network.on_load_checkpoint({**own["added"], "state_dict": dict(state_dict["module"])})
 
+    def _forget_optimizer_state(self) -> None:
+        self._client_fit.forget_optimizer_state()
+
+    @contextmanager
+    def _restoring_unsaved_state(self) -> Iterator[None]:
+        """Also let the hooks for the start run again, if they have first run within the block."""
+        has_started = self._client_fit.has_started
+        try:
+            with super()._restoring_unsaved_state():
+                yield
+        finally:
+            self._client_fit.has_started = has_started
+
     def _optimizer_and_average_tensors(self) -> Iterator[torch.Tensor]:
         """Yield the state tensors of the module's optimisers, which an idle client can free."""
         progress = self._client_fit.progress

@@ -27,7 +27,12 @@ from roleml.library.models.torch.devices import choose_device, is_accelerator, m
 from roleml.library.models.torch.entry_kinds import module_kinds, origins
 from roleml.library.models.torch.frozen import FrozenRecord, FrozenWeights
 from roleml.library.models.torch.loss_terms import expecting_term
-from roleml.library.models.torch.memory import FreeableModel, copy_optimizer_state, load_optimizer_state
+from roleml.library.models.torch.memory import (
+    FreeableModel,
+    clear_optimizer,
+    copy_optimizer_state,
+    load_optimizer_state,
+)
 from roleml.library.models.torch.normalisation import fixed_buffers
 from roleml.library.models.torch.residence import Residence, add_turns
 from roleml.library.models.torch.step_hooks import StepHooks
@@ -112,6 +117,27 @@ class SimpleTorchModel(FreeableModel, ABC):
     def _optimizers_to_move(self) -> list[Optimizer]:
         """Return the optimisers that follow the module to another device."""
         return [value for value in leaves(vars(self)) if isinstance(value, Optimizer)]
+
+    def _forget_optimizer_state(self) -> None:
+        """Clear the momentum and all other state of the model's optimisers."""
+        for optimizer in leaves(vars(self)):
+            if isinstance(optimizer, Optimizer):
+                clear_optimizer(optimizer)
+
+    @contextmanager
+    def _restoring_unsaved_state(self) -> Iterator[None]:
+        """Restore what `state_dict` lacks after a block: gradients, frozen flags and the layers' modes."""
+        weights = [(weight, weight.requires_grad, weight.grad) for weight in self._module.parameters()]
+        modes = {layer: layer.training for layer in self._module.modules()}
+        self._module.zero_grad()
+        try:
+            yield
+        finally:
+            for weight, is_trained, gradient in weights:
+                weight.requires_grad_(is_trained)
+                weight.grad = None if gradient is None else gradient.to(weight.device)
+            for layer, is_training in modes.items():
+                layer.training = is_training
 
     def _weights_of_all_clients(self) -> Iterable[torch.Tensor]:
         """Return the frozen weights that the models of a process share, and that stay on the accelerator."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -19,6 +19,7 @@ from roleml.library.models.torch.aliases import address_of, aliased_ids
 from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.copy_on_write import shares_pages
 from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
+from roleml.shared.errors import option_error
 
 
 class FreeableModel:
@@ -172,6 +173,36 @@ def load_optimizer_state(optimizer: Optimizer, state: dict[str, Any]) -> None:
             optimizer.state = defaultdict(dict)
         return_freed_memory()  # another thread may have allocated it
     optimizer.load_state_dict(deep_copy(state))  # it would keep these tensors
+
+
+def clear_optimizer(optimizer: Optimizer) -> None:
+    """Give an optimiser, and those that it wraps, the state of a new one. Its options stay.
+
+    Raises:
+        ValueError: it counts its steps in its parameter groups, whose first values are unknown.
+    """
+    if any(group.keys() & {"k", "step"} for group in optimizer.param_groups):
+        raise option_error(
+            "optimizer",
+            f"is {type(optimizer).__name__}, which keeps state in its parameter groups, so 'reset_optimizer' "
+            "and 'personalize_copy' cannot clear it; use another optimiser",
+        )
+    clear_optimizer_state(optimizer.state, optimizer.param_groups)
+    for inner in vars(optimizer).values():
+        if isinstance(inner, Optimizer):
+            clear_optimizer(inner)
+
+
+def clear_optimizer_state(state: MutableMapping[Any, Any], groups: Sequence[Mapping[str, Any]]) -> None:
+    """Reset the `state` of an optimiser, or that in its state dict. Only Adagrad does not begin empty."""
+    first = {}
+    for group in groups:
+        for key in group["params"] if "initial_accumulator_value" in group else ():
+            if "sum" in state.get(key, ()):
+                sums = torch.full_like(state[key]["sum"], group["initial_accumulator_value"])
+                first[key] = {"step": torch.zeros_like(state[key]["step"]), "sum": sums}
+    state.clear()
+    state.update(first)
 
 
 def is_extra(name: str) -> bool:

@@ -10,6 +10,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
+from roleml.library.algorithms.registry import personalization_args
 from roleml.library.models.frozen import frozen_weights_of
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.clients.pool import ClientPool
@@ -85,7 +86,7 @@ class Baselines:
         params = own
         if params is None:
             params = dict.fromkeys(clients, self._aggregation.sent(model.get_params()))
-        common_test = {**test, **(args or {})}
+        common_test = {**test, **personalization_args(self._aggregation.algorithm), **(args or {})}
         common = {each: Message(common_test, {"update": params[each]}) for each in clients if each in params}
         tests = {
             "local": self._collect_tests("train-alone", dict.fromkeys(alone, Message(training, {}))),

@@ -10,6 +10,7 @@
 - `WithPersonalModels`: the shared weights are chosen as above, and each client has a model beside them.
   That model is of the last round, or of the best one if the clients choose it and have no final test.
   `WithUndeclaredModels` does the same if the clients say that they have such models.
+- `WithAdaptedModels`: the shared weights are chosen as above, and each client makes its model from them.
 """
 
 from __future__ import annotations
@@ -18,12 +19,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from roleml.library.algorithms.base import Algorithm
-from roleml.library.algorithms.registry import has_personal_models, may_set_personal
+from roleml.library.algorithms.registry import has_personal_models, may_set_personal, personalizes
 from roleml.library.rounds.results.choice import BestRound, LastRound, ResultChoice, RunParts
 from roleml.library.rounds.results.personal_models import PersonalClients
 from roleml.library.rounds.results.personal_results import (
     KEPT_ROUNDS,
     PERSONAL_ROUND,
+    WithAdaptedModels,
     WithPersonalLayers,
     WithPersonalModels,
     WithUndeclaredModels,
@@ -42,6 +44,8 @@ def choose_result(
         shared = LastRound() if run.goal.metric is None else BestRound(run)
     if algorithm.partial is True:
         return WithPersonalLayers(run, shared, clients, state)
+    if personalizes(algorithm) and algorithm.has_personal_model is not True:
+        return WithAdaptedModels(run, shared, clients, state)
     if has_personal_models(algorithm):
         return WithPersonalModels(run, shared, clients, state)
     if may_set_personal(algorithm) and clients.can_store_undeclared:

@@ -11,7 +11,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import active_actor, warn_once
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
-from roleml.library.algorithms.registry import ALGORITHMS, has_personal_models
+from roleml.library.algorithms.registry import ALGORITHMS, has_personal_models, personalization_args
 from roleml.library.data.batching.batches import Batches
 from roleml.library.data.generic.counting import Passes, shown_pass
 from roleml.library.data.tables.outliers import outlier_warning
@@ -345,7 +345,7 @@ class Evaluation(Measuring):
         pool = self._aggregation.pool
         sums = self._aggregation.sums
         logger = self._role.logger
-        request = {**self.request(part), **(args or {})}
+        request = {**self.request(part), **personalization_args(self._aggregation.algorithm), **(args or {})}
         message = Message(request, {"update": self._aggregation.sent(model.get_params())})
         messages = {client: message for client in pool.expected() if client not in without}
         if own is not None:

@@ -11,6 +11,7 @@ from roleml.core.logs import warn_once
 from roleml.core.role.elements import Element
 from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.core.role.types import Message
+from roleml.library.algorithms.registry import personalization_args, personalizes
 from roleml.library.floors import floors
 from roleml.library.models.arrays import named
 from roleml.library.models.disk_copies import copy_to_disk
@@ -128,7 +129,7 @@ class PersonalClients:
         if collected is not None:
             collected.clear()
             client_bytes = payload_bytes(params)
-            if aggregation.algorithm.partial is True:
+            if aggregation.algorithm.partial is True and not personalizes(aggregation.algorithm):
                 client_bytes -= payload_bytes(shared)
             most = min(MOST_CLIENTS, max(1, MOST_BYTES // max(1, client_bytes)))
             if len(clients) > most:
@@ -139,7 +140,7 @@ class PersonalClients:
                 )
                 del clients[most:]
         reachable = set(pool.expected()).difference(self.runner.calls.missing)
-        message = Message(args, {"update": shared})
+        message = Message({**args, **personalization_args(aggregation.algorithm)}, {"update": shared})
         reasons = dict.fromkeys(clients, "offline or late")
         with pool.calls("store-personal-model") as calls:
             calls.ask({client: message for client in clients if client in reachable})

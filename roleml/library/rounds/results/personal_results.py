@@ -63,9 +63,13 @@ class WithPersonalModels(ResultChoice):
     def finish(self, progress: Progress, test: Callable[[], dict[str, Any]]) -> dict[str, Any]:
         tested = self._shared.finish(progress, test)
         if tested or progress.best is None or not self._clients.only_validate:
-            self._store(progress.rounds_done - 1)
+            self._store(self._round_of_tested_models(progress))
         self._log_stored_round(progress, tested)
         return tested
+
+    def _round_of_tested_models(self, progress: Progress) -> int:
+        """Return the round to which the clients' models belong at the end of the run."""
+        return progress.rounds_done - 1
 
     def _store(self, number: int) -> None:
         """Store the models that the clients have just tested, which belong to the round `number`."""
@@ -84,6 +88,20 @@ class WithPersonalModels(ResultChoice):
 
     def _log_caveat(self, progress: Progress, caveat: Caveat) -> None:
         self._run.metrics.log(progress.rounds_done, **{CAVEATS: [caveat.to_plain()]})
+
+
+class WithAdaptedModels(WithPersonalModels):
+    """The weights that `shared` chooses, and the personal models that the clients make from these weights."""
+
+    def reopen(self) -> None:
+        if not self._clients.only_validate:  # a cancelled run would return another round than the stored one
+            self._clients.forget_models()
+
+    def can_clients_test_earlier_rounds(self) -> bool:
+        return True
+
+    def _round_of_tested_models(self, progress: Progress) -> int:
+        return progress.rounds_done - 1 if progress.best is None else progress.best.round
 
 
 class WithUndeclaredModels(WithPersonalModels):
