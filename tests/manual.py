@@ -45,7 +45,9 @@ SHORTER = {
     r"(examples/updates/.*updates=\[\w*\]),.*(,\[delta.*)": r"\1\2 -c 'call coordinator run num_rounds=1'",
     r"(sweep \S*stragglers\.yaml --set architecture=)\S*,(\w+ .*)": r"\1\2 --seeds 1 --set rounds=2",
     r"(sweep \S*offline\.yaml) .*": r"\1 --set architecture=async --set clients=10 --set rounds=2",
-    r"(baselines/compare\.py .*)": r"\1 --only FedAvg attacks --seeds 1 --set rounds=1 --set data=digits",
+    r"(baselines/compare\.py .*)": (
+        r"\1 --only FedAvg attacks --seeds 1 --rates 2 --set rounds=1 --set data=digits"
+    ),
     r"(sweep examples/baselines/.*mu=0.1),.*": r"\1 --set rounds=1 --set data=digits",
     r"(sweep training\.yaml .*)": r"\1 --seeds 1 --set rounds=2",
     r"(ddp\.py --launcher .)torchrun(.*) --clients 2": r"\1python -m torch.distributed.run\2 --clients 1",

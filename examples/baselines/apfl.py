@@ -5,6 +5,8 @@ Deng, Kamani and Mahdavi, "Adaptive Personalized Federated Learning", 2020 (arXi
 Each step updates the shared weights `w`, the local weights `v` and the ratio `alpha`, all from their values
 before the step. `alpha` stays between 0 and 1. The personal model mixes `v` with the client's `w` at the end
 of its last round.
+
+The authors' code mixes the two models' outputs instead of their weights, and updates `alpha` once a round.
 """
 
 from __future__ import annotations

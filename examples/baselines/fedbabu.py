@@ -6,8 +6,7 @@ Oh, Kim and Yun, "FedBABU: Towards Enhanced Representation for Federated Image C
 The module has a `body` and a `head`. The head travels unchanged, so that all clients have the same one.
 The run's warning about these unchanged weights is therefore expected.
 
-The paper fine-tunes once, after the last round. Here, a client fine-tunes all layers of each shared model
-that it gets, for `tuning_passes` times the run's epochs. So its personal model is from its own last round.
+Before each test, a client fine-tunes all layers for `tuning_passes` epochs.
 """
 
 from __future__ import annotations
@@ -23,21 +22,19 @@ from roleml.library.algorithms import Algorithm, LocalTraining
 
 class FedBABU(Algorithm):
     needs_hooks = True
-    has_personal_model = True
+    personalizes_before_tests = True
 
     def __init__(self, tuning_passes: int = 5) -> None:
         self.tuning_passes = tuning_passes
 
     def train(self, local: LocalTraining, state: Any) -> tuple[Any, Any]:
-        shared = local.model.state_dict()
-        for _ in range(self.tuning_passes):
-            local.train(prefix="personal_")
-        self.personal = local.model.state_dict()
-
-        local.model.load_state_dict(shared)
         with frozen(local.model.module.head):
             local.train()
         return local.weights(), None
+
+    def personalize_copy(self, local: LocalTraining) -> None:
+        for _ in range(self.tuning_passes):
+            local.train()
 
 
 @contextmanager

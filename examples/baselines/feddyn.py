@@ -5,6 +5,9 @@ Acar et al., "Federated Learning Based on Dynamic Regularization", ICLR 2021 (ar
 The paper gives all clients the same weight. Here, the server's `h` uses the weights of the run's merger, so
 that it stays the weighted mean of the clients' gradients. Until a client has answered, it is assumed to have
 the mean weight of the others. With equal weights, these are the paper's equations.
+
+The authors' code also scales `alpha` by a client's size, and tests the mean of the clients' models. Here, all
+clients have the same `alpha`, and the server's model is tested.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ Fallah, Mokhtari and Ozdaglar, "Personalized Federated Learning: A Meta-Learning
 (arXiv:2002.07948).
 
 This is the first-order variant, without the Hessian. The two independent batches of a step are the halves of
-one batch, and the run's `lr` is the paper's beta. A client's personal model is the shared model of its own
-last round, after one step on all its training samples.
+one batch, and the run's `lr` is the paper's beta. A client's personal model is the tested model, after
+one step on all its training samples.
 """
 
 from __future__ import annotations
@@ -19,18 +19,13 @@ from roleml.library.algorithms import Algorithm, LocalTraining
 
 class PerFedAvg(Algorithm):
     needs_hooks = True
-    has_personal_model = True
+    personalizes_before_tests = True
 
     def __init__(self, alpha: float = 0.01) -> None:
         self.alpha = alpha
 
     def train(self, local: LocalTraining, state: Any) -> tuple[Any, Any]:
         model = local.model
-        shared = local.params()
-        self.adapt(model, local.batches(measuring=True))
-        self.personal = model.state_dict()
-        model.set_params(shared)
-
         weights = list(model.module.parameters())
         for _ in range(local.epochs):
             for x, y in local.batches():
@@ -44,6 +39,9 @@ class PerFedAvg(Algorithm):
                         weight.copy_(value)
                 model.optimizer.step()
         return local.weights(), None
+
+    def personalize_copy(self, local: LocalTraining) -> None:
+        self.adapt(local.model, local.batches(measuring=True))
 
     def adapt(self, model: Any, batches: Any) -> None:
         """Take one step of the size alpha, with the mean gradient of all samples in the batches."""

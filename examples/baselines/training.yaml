@@ -7,3 +7,4 @@ federated:
   per_round: 5
   rounds: 20
   batch_size: 32
+  reset_optimizer: true  # no momentum from earlier rounds, as in the rivals' own code

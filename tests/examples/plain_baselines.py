@@ -120,13 +120,13 @@ def fedrep(w, clients, cohorts, rates, head_passes):
 
 
 def fedbabu(w, clients, cohorts, rates, tuning_passes):
-    personal = {}
+    return fine_tuned(w, clients, cohorts, rates, tuning_passes, mask=IS_BODY)
+
+
+def fine_tuned(w, clients, cohorts, rates, tuning_passes, mask=1):
     for cohort, lr in zip(cohorts, rates, strict=True):
-        for k in cohort:
-            batches = [batch for _ in range(tuning_passes) for batch in clients[k].round("personal")]
-            personal[k] = sgd(w, batches, lr)
-        w = mean({k: sgd(w, clients[k].round(), lr, mask=IS_BODY) for k in cohort}, clients)
-    return w, personal
+        w = mean({k: sgd(w, clients[k].round(), lr, mask=mask) for k in cohort}, clients)
+    return w, {k: sgd(w, tuning_passes * client.epoch, rates[0]) for k, client in enumerate(clients)}
 
 
 def pfedme(w, clients, cohorts, rates, lam, steps, personal_lr, beta):
@@ -148,18 +148,16 @@ def pfedme(w, clients, cohorts, rates, lam, steps, personal_lr, beta):
 
 
 def per_fedavg(w, clients, cohorts, rates, alpha):
-    personal = {}
     for cohort, lr in zip(cohorts, rates, strict=True):
         trained = {}
         for k in cohort:
-            personal[k] = w - alpha * gradient(w, clients[k].x, clients[k].y)
             v = w
             for x, y in clients[k].round():
                 half = (len(y) + 1) // 2
                 v = v - lr * gradient(v - alpha * gradient(v, x[:half], y[:half]), x[half:], y[half:])
             trained[k] = v
         w = mean(trained, clients)
-    return w, personal
+    return w, {k: w - alpha * gradient(w, client.x, client.y) for k, client in enumerate(clients)}
 
 
 def apfl(w, clients, cohorts, rates, alpha):

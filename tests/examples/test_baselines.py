@@ -22,6 +22,7 @@ from examples.baselines.feddyn import FedDyn
 from examples.baselines.fedlc import FedLC
 from examples.baselines.fedproto import FedProto
 from examples.baselines.fedrep import FedRep
+from examples.baselines.fine_tuning import FineTunedFedAvg
 from examples.baselines.moon import MOON
 from examples.baselines.per_fedavg import PerFedAvg
 from examples.baselines.pfedme import PFedMe
@@ -102,6 +103,7 @@ METHODS = {
     "FedLC": method(FedLC, plain.fedlc, tau=1.5),
     "FedRep": method(FedRep, plain.fedrep, head_passes=2),
     "FedBABU": method(FedBABU, plain.fedbabu, tuning_passes=2),
+    "fine-tuned": method(FineTunedFedAvg, plain.fine_tuned, tuning_passes=2),
     "pFedMe": method(PFedMe, plain.pfedme, lam=2.0, steps=3, personal_lr=0.15, beta=1.5),
     "Per-FedAvg": method(PerFedAvg, plain.per_fedavg, alpha=0.25),
     "APFL": method(APFL, plain.apfl, alpha=0.4),
@@ -148,6 +150,24 @@ def test_a_pass_that_only_measures_keeps_the_shuffling_of_a_resumed_run(name: st
     train(rounds=2, checkpoint="saved", **options)
     resumed = train(checkpoint="saved", resume=True, **options)
     assert torch.equal(flat(resumed.model), flat(train(**options).model))
+
+
+def test_a_trimmed_mean_that_trims_nothing_is_the_plain_mean(drawn: list[list[int]]) -> None:
+    run = train(epochs=2, merger={"type": "trimmed-mean", "options": {"beta": 0}})
+    assert_equals_loop(run, partial(plain.power_of_choice, count=2), drawn)  # all candidates are chosen
+
+
+@pytest.mark.slow
+def test_feddyn_finds_the_optimum_of_unequal_clients_with_a_sampled_cohort() -> None:
+    sizes, values = torch.tensor([8, 8, 16, 160]), torch.tensor([-3.0, -1, 1, 3])
+    data = [(torch.ones(n, 1), value.repeat(n, 1)) for n, value in zip(sizes.tolist(), values, strict=True)]
+    options: dict[str, Any] = {"task": "regression", "scale_target": False, "normalize": False, "quiet": True}
+    options |= {"rounds": 50, "per_round": 2, "epochs": 3, "batch_size": 160, "lr": 0.2}
+    algorithm = {"type": FedDyn, "options": {"alpha": 2.0}}
+    model = nn.Linear(1, 1, bias=False)
+    nn.init.zeros_(model.weight)
+    run = federated.train(model, data, algorithm=algorithm, validation=0, test=0, **options)
+    assert run.model.weight.item() == pytest.approx(float((sizes * values).sum() / sizes.sum()), abs=0.05)
 
 
 def test_fedproto_sends_only_prototypes_and_power_of_choice_pays_for_its_candidates() -> None:

@@ -18,6 +18,8 @@ from roleml.federated.training import experiment_of
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.common.submission import Submission
+from roleml.library.algorithms import name_of
+from tests.federated.personal_algorithms import FineTuned
 from tests.federated.site_readers import READERS
 from tests.released.releases import LAST_RELEASE
 
@@ -53,7 +55,7 @@ for file in sys.argv[1:]:
     print(refusal(site, Assignment(1, "alice", "token"), submission) or "accepted")
 """
 OWN_ARCHITECTURE = """
-from roleml.library.algorithms import Ditto
+from roleml.library.algorithms import Algorithm, Ditto
 from roleml.library.architectures import Architecture, ClientNames, Coordinator
 
 class Leader(Coordinator):
@@ -62,7 +64,7 @@ class Leader(Coordinator):
 class Declared(Ditto):
     has_personal_model = True
 
-class Tuned(Ditto):
+class Tuned(Algorithm):
     personalizes_before_tests = True
 
     def personalize_copy(self, local): ...
@@ -211,11 +213,8 @@ def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
     has_feature = "accepted|is not allowed here, and the run is not signed"
     _, *lines = judge(package_of(LAST_RELEASE), len(runs))
     for (answer, options), line in zip(runs, lines, strict=True):
-        needs_own_code = options.get("model") in (
-            "some/model",
-            "./chat",
-            "./reasoner",
-        ) or "released_readers" in options.get("reader", "")
+        is_pretrained = options.get("model") in ("some/model", "./chat", "./reasoner")
+        needs_own_code = is_pretrained or "released_" in f"{options.get('reader')} {options.get('algorithm')}"
         assert re.search(refusals.get(answer, has_feature if needs_own_code else "accepted"), line), options
 
 
@@ -227,6 +226,12 @@ def test_only_the_librarys_optimiser_needs_a_release_for_nesterov(name: str, nee
     optimizer = {"type": name, "options": {"nesterov": False}}
     roles = {"aggregator": {"class": "aggregator", "options": {"optimizer": optimizer}}}
     assert needed_features({"roles": {"server": roles}}, None, has_weights=False) == needs
+
+
+def test_a_handwritten_run_that_personalises_needs_a_release() -> None:
+    coordinator = {"class": "coordinator", "options": {"algorithm": {"type": name_of(FineTuned)}}}
+    config = {"roles": {"server": {"coordinator": coordinator}}}
+    assert needed_features(config, None, has_weights=False) == ["personalize_copy"]
 
 
 def test_a_current_hub_checks_that_an_own_coordinator_applies_its_options() -> None:

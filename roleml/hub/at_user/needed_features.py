@@ -43,6 +43,9 @@ def needed_features(
     roles = roles_in(config)
     models = [element_of(role, "model") for role in roles]
     choices = [ModelChoice.of_handwritten(model) for model in models if isinstance(model, Mapping)]
+    algorithms = [options_of(role).get("algorithm") for role in roles]
+    if sampled is not None:
+        algorithms.append(sampled.method.algorithm)
     is_needed = {
         "reader": any(options.get("reader") for options in readings_in(roles)),
         "loader_workers": any(options.get("loader_workers") is not None for options in readings_in(roles)),
@@ -66,7 +69,7 @@ def needed_features(
             _keeps_whole_layers(options_of(role).get("algorithm"), sampled) for role in roles
         ),
         "has_personal_model": sampled is not None and _declares_personal_model(sampled.method.algorithm),
-        "personalize_copy": any(_personalizes(options_of(role).get("algorithm")) for role in roles),
+        "personalize_copy": any(map(_personalizes, algorithms)),
         "reset_optimizer": any(map(_resets_optimizer, roles)),
         "answers and messages": any(map(_reads_conversations, readings_in(roles))),
         "windows": any(options.get("window") for options in readings_in(roles)),
@@ -155,13 +158,15 @@ def _declares_personal_model(spec: Any) -> bool:
 
 def _personalizes(spec: Any) -> bool:
     """Return True for a user's algorithm that trains before tests, which earlier releases would not do."""
-    module, _, name = type_of(spec).rpartition(".")  # the check of the run has imported the module
-    cls = getattr(sys.modules.get(module), name, None)
+    dotted_name = value_at(spec, "type") or spec
+    module, _, name = str(dotted_name).rpartition(".")  # the check of the run has imported the module
+    cls = getattr(dotted_name, "value", getattr(sys.modules.get(module), name, None))
     if not isinstance(cls, type):
         return False
     from roleml.library.algorithms import Algorithm, registry  # needs NumPy
 
-    return issubclass(cls, Algorithm) and registry.personalizes(registry.make_algorithm(spec))
+    has_method = issubclass(cls, Algorithm) and cls.personalize_copy is not Algorithm.personalize_copy
+    return has_method and registry.personalizes(registry.make_algorithm(spec))
 
 
 def _resets_optimizer(role: Any) -> bool:

@@ -332,28 +332,27 @@ def test_fedbn_without_batch_normalisation_needs_names() -> None:
     assert algorithm.travelling(params) == {"body.weight": 1}
 
 
-def test_the_algorithm_in_the_manual_matches_its_paper(
+def test_the_algorithm_in_the_manual_is_right_for_unequal_sampled_clients(
     host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """FedDyn, algorithm 1 of Acar et al., ICLR 2021 (arXiv:2111.04263)."""
     (code,) = re.findall(r"```python\n(# my_algorithms.*?)```", MANUAL.read_text(encoding="utf-8"), re.DOTALL)
     (tmp_path / "my_algorithms.py").write_text(code, encoding="utf-8")
     monkeypatch.syspath_prepend(str(tmp_path))
-    federation = Federation(host, "my_algorithms.FedDyn", algorithms=["my_algorithms.FedDyn"])
-    alpha = 0.1
+    federation = Federation(host, "my_algorithms.ProxMomentum", algorithms=["my_algorithms.ProxMomentum"])
+    mu, beta = 0.1, 0.5
     x = flat(federation.model)
-    h, gradients = np.zeros_like(x), np.zeros((3, len(x)))
+    velocity = np.zeros_like(x)
     for chosen in ([0, 1], [1, 2], [0, 1, 2]):
-        federation.round(chosen)
+        weights = [BATCHES[i] for i in chosen]
+        federation.round(chosen, weights)
         ends = []
         for i in chosen:
             w = x
             for batch in Data(i):
-                w = w - LR * (gradient(w, batch) - gradients[i] + alpha * (w - x))
-            gradients[i] -= alpha * (w - x)
+                w = w - LR * (gradient(w, batch) + mu * (w - x))
             ends.append(w)
-        h = h - alpha / 3 * np.sum([w - x for w in ends], axis=0)
-        x = np.mean(ends, axis=0) - h / alpha
+        velocity = beta * velocity + np.average(ends, axis=0, weights=weights) - x
+        x = x + velocity
         np.testing.assert_allclose(flat(federation.model), x, atol=1e-12)
 
 
