@@ -231,6 +231,12 @@ def run_and_count(method: Method, options: Mapping[str, Any]) -> Scores:
     return scores
 
 
+def rates_between(low: float, high: float, count: int) -> list[float]:
+    """Return rates with equal ratios. The inner ones are rounded to two digits, and so may coincide."""
+    rounded = {float(f"{lr:.2g}") for lr in np.geomspace(low, high, count)[1:-1]}
+    return sorted({low, high, *(lr for lr in rounded if low < lr < high)})
+
+
 def with_decay(lr: float, decay: Any) -> Any:
     """Return the option `lr` for a rate that begins at `lr`."""
     if decay is None:
@@ -456,7 +462,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     sys.path += [str(HERE), str(Path.cwd())]  # for these methods, and for the reader's
     parsed = parse(arguments)
     common = yaml.safe_load((HERE / "training.yaml").read_text(encoding="utf-8"))["federated"]
-    rates = sorted({float(f"{lr:.2g}") for lr in np.geomspace(*parsed.lr, parsed.rates)[1:-1]} | {*parsed.lr})
+    rates = rates_between(*sorted(parsed.lr), parsed.rates)
     study = Study({**common, **dict(parsed.set)}, parsed.seeds, rates, parsed.output, parsed.decay)
     try:
         study.open_folder()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import random
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
@@ -63,6 +63,7 @@ class Personalization(LocalTrainer):
             self._role.id, model, run_epoch, read_batches=own_steps.batches, read_lr=own_steps.learning_rate
         )
         personal = algorithm.personal
+        personalize: Callable[[LocalTraining], object] = algorithm.personalize_copy
         with (
             pacing_afterwards(),  # other clients need the accelerator and the generators
             on_device(model),
@@ -74,7 +75,7 @@ class Personalization(LocalTrainer):
         ):
             if can_reset_optimizer(model):
                 reset_optimizer(model)
-            returned = algorithm.personalize_copy(local)  # type: ignore[func-returns-value]  # a usual mistake
+            returned = personalize(local)
         if returned is not None or algorithm.personal is not personal:
             raise TypeError(
                 f"{type(algorithm).__qualname__}.personalize_copy must neither return a model nor set "
