@@ -269,6 +269,7 @@ def test_rotated_logs_are_ordered_by_their_times_and_old_ones_are_not_read():
     for name, lines in zip("fbdcea", parts, strict=True):
         write(f"logs/{name}.csv", lines)
     write("logs/just-opened.csv", [])
+    Path("logs/without-header.csv").touch()
     assert sorted(loads("logs", latest=2000, by=False)) == list(range(7000, 9000))
 
 

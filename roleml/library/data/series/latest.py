@@ -52,7 +52,7 @@ def written_order(windows: WindowSource, span: slice) -> Array:
     if not is_end_of_log(windows, span):
         in_latest = files == files[-1]
         return np.asarray(positions[in_latest][np.argsort(rows[in_latest])])
-    ranks = np.array([grid.selection and grid.selection.rank for grid in windows.table.grids])
+    ranks = np.array([(grid.selection and grid.selection.rank) or 0 for grid in windows.table.grids])
     return np.asarray(positions[np.lexsort((rows, ranks[files]))])
 
 

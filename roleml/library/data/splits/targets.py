@@ -267,11 +267,6 @@ class Targets:
         ValueError instead if the splits share no class, which suggests different spellings.
         """
         trained = np.unique(y[parts == 0])
-        quantity_advice = ""
-        if self._may_be_quantity:
-            quantity_advice = (
-                "if the labels are a quantity, such as a remaining life, write 'task: regression'"
-            )
         for at, part in enumerate(PARTS):
             present = np.unique(y[parts == at])
             unseen = np.setdiff1d(present, trained)
@@ -281,13 +276,14 @@ class Targets:
                 f"the split {part!r} of {name} has the classes {some(self.classes[at] for at in unseen)}"
             )
             if len(unseen) == len(present) and len(trained) > 1 and not self._listed_classes:
-                advice = quantity_advice or "use the same names in both, or name only the data for training"
+                advice = "use the same names in both, or name only the data for training"
+                if self._may_be_quantity:
+                    advice = f"if they are a quantity, write 'task: regression'. Otherwise, {advice}"
                 raise ValueError(
                     f"{message}, but the training set has only {some(self.classes[at] for at in trained)}; "
                     f"{advice}"
                 )
-            warning = f"{message}, which the training set lacks"
-            self._warn_of_classes(f"{warning}; {quantity_advice}" if quantity_advice else warning)
+            self._warn_of_classes(f"{message}, which the training set lacks")
 
     @property
     def _may_be_quantity(self) -> bool:

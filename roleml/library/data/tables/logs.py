@@ -38,6 +38,24 @@ _MOST_FALLING_SHARE = 0.4
 
 def open_grids(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
     """Return a grid for each piece, with the columns that a site permits and the rows that are needed."""
+    are_logs = options.latest or options.skips_bad_lines
+    is_empty = [bool(are_logs) and _is_just_opened(piece) for piece in pieces]
+    if all(is_empty):
+        raise ValueError(f"{pieces[0].content} is empty")
+    grids = _open_written(
+        [piece for piece, empty in zip(pieces, is_empty, strict=True) if not empty], options
+    )
+    for at in np.flatnonzero(is_empty):
+        grids.insert(at, _without_rows(pieces[at], grids[-1]))
+    return grids
+
+
+def _is_just_opened(piece: Piece) -> bool:
+    """Return True for a text file without a byte, as a rotation leaves it."""
+    return is_text_log(piece.content) and not piece.content.stat().st_size
+
+
+def _open_written(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
     grids = _ends_of_logs(pieces, options) if options.latest else None
     if grids is not None:
         return grids
@@ -159,7 +177,7 @@ def _is_out_of_order(times: Array) -> bool:
 
 def _without_rows(piece: Piece, newest: Grid) -> Grid:
     """Return the grid of a file that is not needed. It gets the columns of the newest one."""
-    selection = Selection(np.empty(0, int))
+    selection = newest.selection and Selection(np.empty(0, int))
     return Grid(
         str(piece.content), newest.names, lambda: iter(()), withheld=newest.withheld, selection=selection
     )
