@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import json
 import logging
+import os
 from pathlib import Path
 
 import numpy as np
@@ -15,6 +16,8 @@ from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.library.caveats import CaveatKind
+from roleml.library.data.tables import logs
+from roleml.library.data.tables.bad_lines import scan_rows
 from tests.library.data.logs import HEADER, clean_log, faulty_lines, good_rows, lines_of, on_grid
 
 pytestmark = pytest.mark.usefixtures("in_own_folder")
@@ -90,6 +93,11 @@ def test_the_latest_answers_are_the_last_ones_for_the_whole_file(seed, models):
         source = "logs"
         for number, part in enumerate(np.split(np.array(lines), [2000, len(lines) - 40])):
             write(f"logs/{9 - number}.csv", part)
+    starts = {"9": 0, "8": 2000, "7": len(lines) - 40, "log": 0}
+
+    def row_in_log(answer):
+        return starts[Path(answer.get("file", "log")).stem] + answer["row"]
+
     name = ("skipping", "resampling", "forecast")[seed % 3]
     model = federated.load(models[name])
     whole = model.predict(source)
@@ -102,13 +110,14 @@ def test_the_latest_answers_are_the_last_ones_for_the_whole_file(seed, models):
             zip(steps["time"], steps["row"], strict=True)
         )
     for count in (1, 17, 700, 10**6):
-        first = table["time"].iloc[-min(count, len(table))]
         if step:
             first = table["time"].dt.floor(step).max() - min(count - 1, 10**5) * pd.Timedelta(step)
-        expected = [each for each in whole if each["time"] >= first]
+            expected = [each for each in whole if each["time"] >= first]
+        else:
+            asked = set(table.index[-count:])
+            expected = [each for each in whole if row_in_log(each) in asked]
         found = model.predict(source, latest=count)
-        assert_same_answers(found, expected[len(expected) - len(found) :] if not step else expected)
-        assert len(expected) - len(found) <= 1, "only a copy of the first row may differ"
+        assert_same_answers(found, expected)
     assert len(found) == len(whole) > 500
 
 
@@ -135,7 +144,7 @@ def test_a_row_that_ends_no_window_gets_no_answer(models, warnings_of, capsys):
     assert model.predict("log.csv", latest=2) == []
     assert model.predict_proba("log.csv", latest=2).shape == (0, 2)
     assert warnings_of(models["plain"], "log.csv", latest=2) == [
-        "the latest rows of a series end no whole window, so they get no answer"
+        "the latest rows of a series do not complete a window, so they get no answer"
     ]
     heading = ["file", "row", "series", "time", "prediction"]
     assert printed_rows(capsys, models["plain"], "log.csv", "--latest", 1) == [heading]
@@ -236,6 +245,58 @@ def test_the_exceptions_of_latest_get_a_warning(models, warnings_of):
     )
     write("changed.csv", [*lines_of(NEW), "1,2\n", "3,4\n"])
     assert "the last 2 lines are bad" in warnings_of(models["skipping"], "changed.csv", latest=1)[0]
+
+
+@pytest.mark.parametrize("name", ["plain", "resampling"])
+@pytest.mark.parametrize("untimed", [2, 1500])
+def test_rows_without_a_time_at_the_end_get_no_old_answer(name, untimed, models, warnings_of):
+    table = clean_log(3000)
+    write("log.csv", lines_of(table.assign(time=table["time"].mask(table.index >= 3000 - untimed))))
+    assert federated.load(models[name]).predict("log.csv", latest=1) == []
+    for options in ({}, {"latest": 1}):
+        assert (
+            f"ends with {untimed} rows without a time"
+            in warnings_of(models[name], "log.csv", **options)[-1]
+        )
+
+
+def test_a_newest_file_whose_clock_was_not_set_is_still_the_newest(models, warnings_of):
+    write("logs/b.csv", lines_of(clean_log(2000)))
+    write("logs/a.csv", lines_of(clean_log(600, start="1970-01-01")))
+    os.utime("logs/b.csv", (1, 1))
+    (answer,) = federated.load(models["plain"]).predict("logs", latest=1)
+    assert (Path(answer["file"]).name, answer["row"]) == ("a.csv", 599)
+    assert "check the clock" in warnings_of(models["plain"], "logs", latest=1)[0]
+
+
+@pytest.mark.parametrize("change", ["reset", "by", "quotes", "torn head", "sparse"])
+def test_the_latest_answer_needs_only_the_end_of_a_log(change, models, monkeypatch):
+    table = clean_log(20_000)
+    model = federated.load(models["plain" if change == "torn head" else "skipping"])
+    lines = lines_of(table)
+    if change == "reset":
+        lines += lines_of(clean_log(10, start="1970-01-01"))
+    elif change == "by":
+        fleet = clean_log(200).assign(device=["a", "b"] * 100)
+        model = federated.train("mlp", fleet, **STATE | {"by": "device", "clients": None}, bad_lines="skip")
+    elif change == "quotes":
+        lines = table.to_csv(index=False, header=False, quoting=csv.QUOTE_ALL)[:-3]
+    elif change == "torn head":
+        lines[3] = lines[3][:23] + lines[3]
+    else:  # no window is in the rows that are read
+        lines = lines_of(clean_log(60_000)[lambda rows: rows.index % 14 < 4])
+    scanned = []
+    monkeypatch.setattr(logs, "scan_rows", lambda *given: scanned.append(scan_rows(*given)) or scanned[-1])
+    assert len(model.predict(write("log.csv", lines), latest=1)) == (change != "sparse")
+    assert 1000 <= sum(map(len, scanned)) < 3000
+
+
+def test_a_json_logger_may_omit_a_dead_sensor(models, warnings_of):
+    rows = clean_log(5000).astype({"time": str}).to_dict("records")
+    for row in rows[3000:]:
+        del row["heat"]
+    Path("log.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    assert "no valid reading of 'heat'" in warnings_of(models["plain"], "log.jsonl", latest=1)[0]
 
 
 def test_predict_looks_back_ten_windows_for_a_value(warnings_of):

@@ -141,7 +141,9 @@ def _read_pieces(pieces: Sequence[Piece], options: DataOptions, found: Found, ru
         for each in pieces:
             refuse_column_rule(each.content)
         if options.skips_bad_lines:
-            raise option_error("bad_lines", f"is for tables, and the data are {kind}; remove it")
+            raise option_error(
+                "bad_lines", f"is for tables, and the data are {kind}; write 'bad_lines: error'"
+            )
     if options.raw and kind != "arrays":
         raise option_error("raw", f"is for datasets, loaders and arrays, and the data are {kind}; remove it")
     if rules.counts_targets:  # else a run of an earlier release continues, which has scanned all labels

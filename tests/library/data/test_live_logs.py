@@ -16,6 +16,7 @@ from roleml.library.data import read
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.series.window_source import places_in_files
 from roleml.library.data.tables import delimited
+from roleml.library.data.tables.bad_lines import good_rows as good_rows_of_scans
 from tests.library.data.logs import COLUMNS, HEADER, clean_log, faulty_lines, good_rows, lines_of, on_grid
 
 PARTS = ("train", "validation", "test")
@@ -271,6 +272,8 @@ def test_rotated_logs_are_ordered_by_their_times_and_old_ones_are_not_read():
     write("logs/just-opened.csv", [])
     Path("logs/without-header.csv").touch()
     assert sorted(loads("logs", latest=2000, by=False)) == list(range(7000, 9000))
+    write("logs/torn-header.csv", [], "time,he")
+    assert sorted(loads("logs", latest=2000, by=False, **SKIP)) == list(range(7000, 9000))
 
 
 def test_the_written_order_decides_unless_the_times_fall_or_a_column_names_series():
@@ -341,6 +344,33 @@ def test_a_delimiter_at_the_end_of_each_line_does_not_make_it_bad(header_end, ro
     lines[7] = TORN["short"](lines[7])
     write("log.csv", lines, HEADER[:-1] + header_end + "\n")
     assert loads("log.csv", **SKIP) == [row for row in range(50) if row != 7]
+
+
+def test_a_line_that_is_torn_within_a_unix_time_is_skipped():
+    lines = lines_of(clean_log(100).assign(time=1_767_225_600 + 60 * np.arange(100)))
+    for row, digits in ((0, 4), (50, 9), (99, 1)):
+        lines[row] = lines[row][:digits] + lines[row]
+    data = read(write("log.csv", lines), **ROWS, time_column="time", resample=60, **SKIP)
+    rows = [row for row in range(1, 99) if row != 50]
+    assert data.source.times[data.indices()].tolist() == [1_767_225_600 + 60 * row for row in rows]
+
+
+def test_rows_that_are_written_during_the_reading_are_left_for_the_next_one(monkeypatch):
+    lines = lines_of(clean_log(60))
+    write("log.csv", [*lines[:40], lines[40][:22]])
+
+    def grow(scans):
+        write("log.csv", lines)
+        return good_rows_of_scans(scans)
+
+    monkeypatch.setattr("roleml.library.data.tables.logs.good_rows", grow)
+    assert loads("log.csv", **SKIP) == list(range(40))
+
+
+def test_a_frame_has_no_bad_lines():
+    table = clean_log(50).astype({"time": str})
+    table.loc[7, "time"] = "soon"
+    assert read(table, target="state", columns=["heat"], **WHOLE, **SKIP).size() == 50
 
 
 def test_a_last_line_without_its_end_is_skipped_in_any_text_table():
@@ -463,6 +493,15 @@ def test_a_site_looks_for_identifiers_in_the_whole_log(column, impose):
         read("log.csv", **ROWS | {"columns": ["heat", column]}, latest=40)
     inputs = read("log.csv", **ROWS | {"columns": None}, latest=40).schema.inputs
     assert [each.name for each in inputs] == ["heat", "mode", "load", "born"]
+
+
+@pytest.mark.parametrize("rows", [240, 2400])
+def test_a_site_looks_for_an_identifier_that_is_the_target_in_the_whole_log(rows, impose):
+    table = clean_log(rows).assign(state=[f"p{row // 8}" for row in range(rows)])
+    table.assign(born=1930 + table.index // 8 * 37 % 60).to_csv("log.csv", index=False)
+    impose(withholds_identifiers=True)
+    with pytest.raises(ValueError, match="it withholds the column 'state'"):
+        read("log.csv", **ROWS, latest=40)
 
 
 def test_a_site_reads_only_the_end_for_inputs_of_numbers(impose, parsed_lines):

@@ -62,9 +62,8 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
         for name in earlier_options.get("model_args") or ():
             module_arguments.get("arguments", {}).pop(name, None)
         require_only_guesses(SampleFormat({}, {}, module_arguments))
-    not_inherited = [
-        name for name in OF_FILES if name not in ("valid", "bad_lines")
-    ]  # these stay with a model
+    of_model = ("valid", "bad_lines")  # these describe the model, not a file
+    not_inherited = [name for name in OF_FILES if name not in of_model]
     if "batch_size" in earlier_options or not options.get("raw"):  # else it is that of the user's loader
         not_inherited.append("batch_size")
     options = {name: value for name, value in options.items() if name not in not_inherited}

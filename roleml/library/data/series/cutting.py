@@ -143,8 +143,18 @@ def _sort(rows: TableSource, options: DataOptions) -> WindowSource:
         row_parts=rows.parts[order],
         is_first=np.diff(series, prepend=-1) != 0,
         time_column=time_column,
+        untimed_ends=None if times is None else _count_untimed_ends(times, table.sizes),
         naming_columns=[name for name in (group_column, series_column) if name is not None],
     )
+
+
+def _count_untimed_ends(times: Array, sizes: list[int]) -> dict[int, int]:
+    """Return the value of `WindowSource.untimed_ends`, given the number of rows in each file."""
+    counts = {}
+    for file, of_file in enumerate(np.split(times, np.cumsum(sizes)[:-1])):
+        if len(of_file) and np.isnan(of_file[-1]):
+            counts[file] = len(of_file) - 1 - int(np.flatnonzero(np.isfinite(of_file)).max(initial=-1))
+    return counts
 
 
 def _leave_out(rows: TableSource, usable: Array, is_empty: Array, column: str) -> None:

@@ -49,26 +49,34 @@ def written_order(windows: WindowSource, span: slice) -> Array:
     if windows.is_empty is not None:
         positions = positions[~windows.is_empty[span]]
     files, rows = places_in_files(windows, positions)
-    if not is_end_of_log(windows, span):
+    if not follows_written_order(windows, span):
         in_latest = files == files[-1]
         return np.asarray(positions[in_latest][np.argsort(rows[in_latest])])
     ranks = np.array([(grid.selection and grid.selection.rank) or 0 for grid in windows.table.grids])
     return np.asarray(positions[np.lexsort((rows, ranks[files]))])
 
 
-def is_end_of_log(windows: WindowSource, span: slice) -> bool:
+def follows_written_order(windows: WindowSource, span: slice) -> bool:
     """Return True if the written order has chosen the rows of a series."""
     selection = selection_at(windows, span.start)
     return selection is not None and selection.rank is not None
 
 
+def untimed_rows_after(windows: WindowSource, position: int) -> int:
+    """Return the number of rows without a time at the end of the file that has a position."""
+    files, _ = places_in_files(windows, np.array([position]))
+    return (windows.untimed_ends or {}).get(int(files[0]), 0)
+
+
 def asked_positions(windows: WindowSource, span: slice, count: int, step: float | None) -> slice:
     """Return the latest `count` rows of a series, or its latest steps of this length."""
-    last = int(written_order(windows, span)[-1]) if is_end_of_log(windows, span) else span.stop - 1
+    last = int(written_order(windows, span)[-1]) if follows_written_order(windows, span) else span.stop - 1
+    if follows_written_order(windows, span):
+        count = max(count - untimed_rows_after(windows, last), 0)
     if step is None or windows.times is None:
         return slice(max(span.start, last + 1 - count), last + 1)
     earliest = windows.times[last] - (count - 0.5) * step
-    return slice(span.start + int(np.searchsorted(windows.times[span], earliest)), last + 1)
+    return slice(min(span.start + int(np.searchsorted(windows.times[span], earliest)), last + 1), last + 1)
 
 
 def read_far_enough(
@@ -86,34 +94,41 @@ def read_far_enough(
         asked = [
             (span, asked_positions(windows, span, count, step_of(windows))) for span in spans(windows.series)
         ]
-        if not any(_needs_earlier_rows(windows, span, each.start) for span, each in asked):
+        if not any(_needs_earlier_rows(windows, span, each) for span, each in asked):
             return windows
         readings *= 4
 
 
-def _needs_earlier_rows(windows: WindowSource, span: slice, first_asked: int) -> bool:
-    rows_before = _rows_before_window(windows, span, first_asked)
+def _needs_earlier_rows(windows: WindowSource, span: slice, asked: slice) -> bool:
+    rows_before = _rows_before_window(windows, span, asked)
     if rows_before is None or rows_before >= LOOK_BACK_WINDOWS * windows.window:
         return False
-    return rows_before < 0 or bool(columns_beyond_reach(windows, span, first_asked))
+    return rows_before < 0 or bool(columns_beyond_reach(windows, span, asked))
 
 
-def _rows_before_window(windows: WindowSource, span: slice, end: int) -> int | None:
-    """Count the rows that were read before the window up to `end`. Return None if the log has no others."""
+def has_earlier_rows(windows: WindowSource, span: slice) -> bool:
+    """Return True if only the end of the log of a series was read."""
     selection = selection_at(windows, span.start)
-    if selection is None or not selection.has_earlier_rows:
+    return selection is not None and selection.has_earlier_rows
+
+
+def _rows_before_window(windows: WindowSource, span: slice, asked: slice) -> int | None:
+    """Count the rows that were read before the first asked window. Return None if no others could matter."""
+    if asked.start == asked.stop or not has_earlier_rows(windows, span):
         return None
-    # The step of the first reading may have earlier ones.
-    begin = int(np.median(written_order(windows, span)[:_FIRST_ROWS])) + 1
-    return end + 1 - windows.window - begin
+    first_written = int(np.median(written_order(windows, span)[:_FIRST_ROWS]))
+    is_reset = asked.stop <= first_written and span.stop - span.start > _FIRST_ROWS
+    if is_reset:  # the rows since a reset of the clock come first, and all of them were read
+        return None
+    return int(asked.start - windows.window - first_written)  # the first step may lack earlier readings
 
 
-def columns_beyond_reach(windows: WindowSource, span: slice, first_asked: int) -> list[str]:
+def columns_beyond_reach(windows: WindowSource, span: slice, asked: slice) -> list[str]:
     """Return the inputs whose value at the start of the first asked window is in rows that were not read."""
-    rows_before = _rows_before_window(windows, span, first_asked)
+    rows_before = _rows_before_window(windows, span, asked)
     if rows_before is None or rows_before < 0:
         return []
-    start = first_asked + 1 - windows.window
+    start = asked.start + 1 - windows.window
     rows = windows.table.rows[windows.order[start - rows_before : start + 1]]
     return [name for name in windows.inputs if np.isnan(rows[:, windows.table.columns[name].at]).all()]
 

@@ -73,8 +73,9 @@ def read_new_windows(
     else:
         windows = read(options)
     steps = find_breaks(windows, options)
-    require_windows(windows, options, steps)
     series = list(spans(windows.series))
+    if not any(latest.has_earlier_rows(windows, span) for span in series):
+        require_windows(windows, options, steps)
     asked = series
     if count:
         asked = [latest.asked_positions(windows, span, count, step_of(windows)) for span in series]
@@ -126,9 +127,10 @@ class _SeriesCheck:
         if last_answer == last_row:
             return
         since_break = slice(max(self.span.start, last_row + 1 - self.windows.window), last_row + 1)
-        text = "the latest rows of a series follow a gap, and are too few for a prediction"
+        break_kind = "gap" if self.steps.is_gap[since_break].any() else "repeated time"
+        text = f"the latest rows of a series follow a {break_kind}, and are too few for a prediction"
         if last_answer is None:
-            text = "the latest rows of a series end no whole window, so they get no answer"
+            text = "the latest rows of a series do not complete a window, so they get no answer"
         elif self.windows.times is not None:
             age = steps_between(self.windows, slice(last_answer, last_row + 1)).sum()
             text += f", so the last answer is {format_step(self.windows, age)} older than the last row"
@@ -139,10 +141,13 @@ class _SeriesCheck:
         """Yield a warning if the last lines of a log are not its latest rows."""
         written = latest.written_order(self.windows, self.span)
         is_log = np.count_nonzero(np.diff(written) > 0) >= _RISING_SHARE * (len(written) - 1)
-        follows_written_order = latest.is_end_of_log(self.windows, self.span)
+        follows_written_order = latest.follows_written_order(self.windows, self.span)
         if written[-1] != self.span.stop - 1 and (is_log or follows_written_order):
             effect = "the answers end with it" if follows_written_order else "the last answer is not for it"
             yield f"the last written row is not the latest in time, and {effect}; check the clock"
+        untimed = latest.untimed_rows_after(self.windows, int(written[-1]))
+        if untimed:
+            yield f"the file ends with {counted(untimed, 'row')} without a time, which cannot get an answer"
         selection = latest.selection_at(self.windows, int(written[-1]))
         if selection is not None and selection.bad_lines_at_end > 1:  # one may still be being written
             lines = counted(selection.bad_lines_at_end, "line")
@@ -175,7 +180,7 @@ class _SeriesCheck:
                 f"most of the latest window has no valid reading of {some(map(repr, dead))}, so its answer "
                 "rests on an earlier value or on the mean; check the sensor"
             )
-        unknown = latest.columns_beyond_reach(self.windows, self.span, self.asked.start)
+        unknown = latest.columns_beyond_reach(self.windows, self.span, self.asked)
         if unknown:
             yield (
                 f"{some(map(repr, unknown))} had no reading for more than {latest.LOOK_BACK_WINDOWS} "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from fractions import Fraction
 from typing import NamedTuple
 
 import numpy as np
@@ -99,21 +100,24 @@ def _step_numbers(readings: WindowSource, step: float) -> Array:
     """Return the number of the step that contains each reading. Step 0 begins in 1970, or at the time 0."""
     assert readings.times is not None
     if readings.has_dates:
-        return np.asarray(
-            np.rint(readings.times * _TICKS_PER_DAY).astype(np.int64) // round(step * _TICKS_PER_DAY)
-        )
+        ticks = np.rint(readings.times * _TICKS_PER_DAY).astype(np.int64)
+        return np.asarray(ticks // round(step * _TICKS_PER_DAY))
     quotients = readings.times / step
     if np.abs(quotients).max() > 2**50:
-        raise option_error("resample", f"is too small for the times in {readings.time_column!r}; raise it")
-    return np.asarray(
-        np.floor(quotients + 2 * np.spacing(np.abs(quotients))).astype(np.int64)
-    )  # 0.3 / 0.1 < 3
+        raise option_error(
+            "resample",
+            f"is too small for the largest time in {readings.time_column!r}; raise it, or write 'bad_lines: "
+            "skip' if a line is torn",
+        )
+    rounding = 2 * np.spacing(np.abs(quotients))  # 0.3 / 0.1 is less than 3
+    return np.asarray(np.floor(quotients + rounding).astype(np.int64))
 
 
 def _times_of_steps(numbers: Array, step: float, *, are_dates: bool) -> Array:
     if are_dates:
         return np.asarray(numbers * round(step * _TICKS_PER_DAY) / _TICKS_PER_DAY)
-    return np.round(numbers * float(step), 12 - int(np.log10(step)))
+    numerator, denominator = Fraction(str(step)).as_integer_ratio()  # 3 * 0.1 is more than 0.3
+    return np.asarray(numbers.astype(float) * numerator / denominator)
 
 
 def _lay_out(series: Array, numbers: Array) -> _Layout:
@@ -207,9 +211,8 @@ def require_mostly_filled(steps: WindowSource, is_gap: Array, resample: str | fl
     readings = np.bincount(places, ~steps.is_empty)
     empty = np.bincount(places, steps.is_empty)
     is_sparse = (empty > readings) | (2 * np.bincount(places, is_gap) > readings)
-    is_sparse &= (readings + empty >= steps.window) | (
-        len(first) == 1
-    )  # else the client has no window anyway
+    if len(first) > 1:  # a client that is too short for a window does not stop the others
+        is_sparse &= readings + empty >= steps.window
     if not is_sparse.any():
         return
     names = [] if floors().active else list(filter(None, steps.owners[first[is_sparse]]))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
 
@@ -43,6 +43,8 @@ class WindowSource(TableSource):
     naming_columns: list[str]
     #: the text of the summary's line on series and gaps
     summary: str = ""
+    #: the number of rows without a time at the end of a file, by the number of each file that has any
+    untimed_ends: Mapping[int, int] | None = None
     #: with `resample`, True at the position of each step without a reading
     is_empty: Array | None = None
     #: True for a window that may only train, since one of its targets is interpolated

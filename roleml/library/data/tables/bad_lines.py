@@ -17,7 +17,7 @@ from roleml.library.data.tables.text_file import BAD_LINE_SHARE, FEW_BAD_LINES
 from roleml.library.floors import SUBMITTED, floors, warn_owner
 from roleml.shared.units import counted
 
-#: Of a longer file, at least so many lines are read, so that a few bad ones are a small share of them.
+#: At least so many lines of a log are read, so that a few bad ones are a small share of them.
 MIN_LINES_READ = 1000
 
 
@@ -37,6 +37,13 @@ class ScannedRows:
     def __len__(self) -> int:
         return len(self.lines)
 
+    @property
+    def has_time(self) -> Array:
+        """False for each row whose time is missing, if the table has a time column."""
+        if self.times is None:
+            return np.ones(len(self), bool)
+        return np.asarray(self.times.is_unreadable | np.isfinite(self.times.by_order).any(axis=0))
+
 
 def scan_rows(grid: Grid, options: ReadOptions) -> ScannedRows:
     """Read the times of a grid, and find its bad lines if the options skip them."""
@@ -52,7 +59,7 @@ def scan_rows(grid: Grid, options: ReadOptions) -> ScannedRows:
     times = None if place is None else LogTimes.joined(time_chunks)
     is_bad = np.isin(lines, list(grid.torn_lines))
     if options.skips_bad_lines and times is not None:
-        is_bad |= times.is_unreadable
+        is_bad |= times.is_torn
     unreadable = [line for line, is_readable in grid.torn_lines.items() if not is_readable]
     return ScannedRows(grid, lines, times, is_bad, ~np.isin(lines, unreadable))
 

@@ -14,7 +14,7 @@ from typing import IO, NamedTuple
 import numpy as np
 
 from roleml.library.data.common.options import ReadOptions
-from roleml.library.data.tables.text_file import TextFile, open_bytes
+from roleml.library.data.tables.text_file import FEW_BAD_LINES, TextFile, open_bytes
 
 #: enough lines for the guesses about the delimiter and the header
 _HEAD_LINES = 130
@@ -83,7 +83,8 @@ def open_text(path: Path, options: ReadOptions, tail: Tail | None) -> tuple[Text
     if found is None or _has_wide_characters(head, options.encoding):
         return text_of(options.encoding), None
     begin, last = found
-    if b'"' in last and _OPEN_QUOTE.search(last):  # `last` may begin within a cell
+    open_quotes = len(_OPEN_QUOTE.findall(last, 0, last.rfind(b"\n") + 1)) if b'"' in last else 0
+    if open_quotes > FEW_BAD_LINES * options.skips_bad_lines:  # `last` may begin within a cell
         return text_of(options.encoding), None
     both = text_of(options.encoding, head + last)
     return both, None if tail.with_head else FileEnd(text_of(both.encoding, last), begin, head)

@@ -76,11 +76,13 @@ def has_images(path: Path) -> bool:
     return bool(re.search(rb'"_type": ?"Image"', metadata))
 
 
+def is_text_file(table: Any) -> bool:
+    return isinstance(table, Path) and FORMATS.get(suffix_of(table)) not in (_read_parquet, _read_workbook)
+
+
 def is_text_log(table: Any) -> bool:
     """Return True for a file with a row on each line, whose end can be read alone."""
-    if not isinstance(table, Path) or suffix_of(table) == ".json":
-        return False
-    return FORMATS.get(suffix_of(table)) not in (_read_parquet, _read_workbook)
+    return is_text_file(table) and suffix_of(table) != ".json"
 
 
 def grid_of(table: Any, options: ReadOptions, tail: Tail | None = None) -> Grid:
@@ -321,13 +323,13 @@ def _read_frame(table: Any, options: ReadOptions) -> Grid:
     return grid
 
 
-def _read_records(name: str, records: Callable[[], Records]) -> Grid:
+def _read_records(name: str, records: Callable[[], Records], known: Iterable[str] = ()) -> Grid:
     """Build a table from rows that are dicts.
 
-    Its columns are all their keys, with nested dicts flattened. Each call of `records` yields `(line
-    number, dict)` from the start. `name` names the table in messages.
+    Its columns are the `known` ones and all their keys, with nested dicts flattened. Each call of `records`
+    yields `(line number, dict)` from the start. `name` names the table in messages.
     """
-    keys: dict[str, None] = {}
+    keys = dict.fromkeys(known)
     for rows, (_, record) in enumerate(records(), 1):
         keys |= dict.fromkeys(flatten_record(record))
         if rows % 1000 == 1:
@@ -357,7 +359,9 @@ def _read_json(path: Path, options: ReadOptions, tail: Tail | None = None) -> Gr
         grid = _read_records(str(path), partial(records, file))
     else:
         lines_before, rows_before = end.count_before(1, None, ",")
-        grid = _read_records(str(path), partial(records, end.text, first_line=lines_before + 1))
+        # a logger may omit the key of a dead sensor
+        first_keys = (key for _, record in json_records(file, {}) for key in flatten_record(record))
+        grid = _read_records(str(path), partial(records, end.text, first_line=lines_before + 1), first_keys)
         grid.rows_before = rows_before
     grid.torn_lines = torn_lines
     grid.notes += file.notes

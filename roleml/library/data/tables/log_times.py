@@ -20,6 +20,7 @@ from roleml.library.data.tables.values import UNKNOWN, parse_date, parse_iso_dat
 DATE_ORDERS = ("day-first", "month-first")
 #: One unusual cell sends so many cells the slow way.
 _CELLS_AT_ONCE = 512
+_LEAST_UNIX_TIME = 1e8
 
 
 @dataclass(frozen=True)
@@ -30,13 +31,23 @@ class LogTimes:
     by_order: Array
     #: True for each cell that is neither missing nor a time
     is_unreadable: Array
+    are_dates: bool
 
     @staticmethod
     def joined(parts: Sequence[LogTimes]) -> LogTimes:
         by_order = np.concatenate([np.empty((2, 0)), *(each.by_order for each in parts)], axis=1)
-        return LogTimes(
-            by_order, np.concatenate([np.empty(0, bool), *(each.is_unreadable for each in parts)])
-        )
+        is_unreadable = np.concatenate([np.empty(0, bool), *(each.is_unreadable for each in parts)])
+        return LogTimes(by_order, is_unreadable, any(each.are_dates for each in parts))
+
+    @property
+    def is_torn(self) -> Array:
+        """True for each time that cannot be read, or that has digits of a torn line before a Unix time."""
+        times = self.by_order[0]
+        if len(times) < 3:
+            return self.is_unreadable
+        padded = np.pad(times, 1, mode="reflect")
+        neighbours = np.fmax(padded[:-2], padded[2:])
+        return np.asarray(self.is_unreadable | ((neighbours > _LEAST_UNIX_TIME) & (times > 5 * neighbours)))
 
     @property
     def date_order(self) -> str | None:
@@ -54,15 +65,20 @@ class LogTimes:
         return np.asarray(self.by_order[int(date_order == DATE_ORDERS[1])])
 
 
+def renamed_keys(grid: Grid, options: ReadOptions) -> list[str]:
+    """Return the `key_of` each column's name, as it will be after the option `rename`."""
+    renamed = {
+        key_of(old): new for old, new in (options.rename or {}).items() if not isinstance(new, Mapping)
+    }
+    return [key_of(renamed.get(key_of(name), name)) for name in grid.names]
+
+
 def find_time_column(grid: Grid, options: ReadOptions) -> int | None:
     """Return the place of the column of `time_column`, or else of the only one of dates, or None.
 
     The grid has its own names and values, so that the option `rename` cannot make a line look torn.
     """
-    renamed = {
-        key_of(old): new for old, new in (options.rename or {}).items() if not isinstance(new, Mapping)
-    }
-    keys = [key_of(renamed.get(key_of(name), name)) for name in grid.names]
+    keys = renamed_keys(grid, options)
     if options.time_column is not None:
         key = key_of(options.time_column)
         return keys.index(key) if key in keys else None
@@ -98,10 +114,10 @@ class TimeParser:
     def _parse(self, cells: list[str]) -> LogTimes:
         plain = parse_iso_dates(cells) if self._are_dates else parse_floats(cells)
         if plain is not None:
-            return LogTimes(np.array([plain, plain]), np.zeros(len(cells), bool))
+            return LogTimes(np.array([plain, plain]), np.zeros(len(cells), bool), bool(self._are_dates))
         by_order = np.array(list(map(self._parse_cell, cells))).T
         is_present = np.array([cell.lower() not in self._missing for cell in cells])
-        return LogTimes(by_order, is_present & np.isnan(by_order).all(axis=0))
+        return LogTimes(by_order, is_present & np.isnan(by_order).all(axis=0), bool(self._are_dates))
 
     def _parse_cell(self, cell: str) -> list[float]:
         if self._are_dates:

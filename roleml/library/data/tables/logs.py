@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import islice
 
 import numpy as np
 
-from roleml.library.data.common.options import ReadOptions
+from roleml.library.data.common.options import ReadOptions, listed
 from roleml.library.data.common.reader_tools import Array, Piece
 from roleml.library.data.common.strings import key_of
 from roleml.library.data.tables.bad_lines import (
@@ -23,15 +24,19 @@ from roleml.library.data.tables.bad_lines import (
     select_rows,
 )
 from roleml.library.data.tables.file_ends import Tail
-from roleml.library.data.tables.formats import is_text_log
+from roleml.library.data.tables.formats import as_cell, is_text_file, is_text_log
 from roleml.library.data.tables.grid import Grid, Selection
-from roleml.library.data.tables.log_times import LogTimes
+from roleml.library.data.tables.log_times import LogTimes, renamed_keys
 from roleml.library.data.tables.named_columns import SPLIT_NAMES
 from roleml.library.data.tables.permitted_columns import permitted_grid
-from roleml.library.data.tables.text_file import BAD_LINE_SHARE
+from roleml.library.data.tables.text_file import BAD_LINE_SHARE, open_bytes
 
 #: the first and the last rows of a file whose times place it in its log
 _ROWS_AT_EACH_END = 21
+_FIRST_ROWS = 100
+_MOST_HEADER_BYTES = 4096
+#: A clock that was never set shows a day before this one, in 1980.
+_FIRST_REAL_DAY = 3652
 #: If a larger share of a log's times fall, it is written backwards or in no order.
 _MOST_FALLING_SHARE = 0.4
 
@@ -39,7 +44,7 @@ _MOST_FALLING_SHARE = 0.4
 def open_grids(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
     """Return a grid for each piece, with the columns that a site permits and the rows that are needed."""
     are_logs = options.latest or options.skips_bad_lines
-    is_empty = [bool(are_logs) and _is_just_opened(piece) for piece in pieces]
+    is_empty = [bool(are_logs) and _is_just_opened(piece, options) for piece in pieces]
     if all(is_empty):
         raise ValueError(f"{pieces[0].content} is empty")
     grids = _open_written(
@@ -50,9 +55,14 @@ def open_grids(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
     return grids
 
 
-def _is_just_opened(piece: Piece) -> bool:
-    """Return True for a text file without a byte, as a rotation leaves it."""
-    return is_text_log(piece.content) and not piece.content.stat().st_size
+def _is_just_opened(piece: Piece, options: ReadOptions) -> bool:
+    """Return True for a text file as a rotation leaves it: empty, or with only a line that is skipped."""
+    if not is_text_log(piece.content):
+        return False
+    with open_bytes(piece.content) as file:
+        start = file.read(_MOST_HEADER_BYTES)
+    is_unfinished = len(start) < _MOST_HEADER_BYTES and b"\n" not in start and b"\r" not in start
+    return not start or (is_unfinished and options.skips_bad_lines)
 
 
 def _open_written(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
@@ -60,35 +70,40 @@ def _open_written(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
     if grids is not None:
         return grids
     grids = [permitted_grid(piece, options) for piece in pieces]
-    if not options.skips_bad_lines:
+    are_texts = [is_text_file(piece.content) for piece in pieces]
+    if not (options.skips_bad_lines and any(are_texts)):
         return grids
-    scans = [scan_rows(grid, options) for grid in grids]
+    strict = replace(options, bad_lines=None)
+    scans = [
+        scan_rows(grid, options if is_text else strict)
+        for grid, is_text in zip(grids, are_texts, strict=True)
+    ]
     return list(map(select_rows, scans, good_rows(scans)))
 
 
 def _ends_of_logs(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid] | None:
     """Return the latest rows of each log, or None if the tables have to be read whole and sorted."""
-    clients_are_files = options.by in ("file", "folder") and pieces[0].client
-    has_grouping_column = options.series not in (None, "file") or (
-        options.group is not None and not (clients_are_files and options.group == options.by)
-    )
-    if has_grouping_column or (options.by and not clients_are_files):
-        return None
     if not all(is_text_log(piece.content) for piece in pieces):
         return None
-    ends = Tail(_ROWS_AT_EACH_END, with_head=True)
-    previews = [scan_rows(permitted_grid(piece, options, ends), options) for piece in pieces]
-    keys = {key_of(name) for preview in previews for name in preview.grid.names}
-    if not keys.isdisjoint([*SPLIT_NAMES, options.series]):
+    previews = [scan_rows(_open_both_ends(piece, options), options) for piece in pieces]
+    by = None if options.by in ("file", "folder") and pieces[0].client else options.by
+    group = None if options.group == options.by else options.group
+    dividing = set(map(key_of, [*SPLIT_NAMES, *listed(by), *listed(group), *listed(options.series)]))
+    if any(dividing.intersection(renamed_keys(each.grid, options)) for each in previews):
         return None
     grids: dict[int, Grid] = {}
     for log in _group_into_logs(pieces, previews, options):
-        oldest_first = _sort_files(log, previews, options)
+        oldest_first = _sort_files(log, pieces, previews, options)
         found = oldest_first and _end_of_log([pieces[at] for at in oldest_first], options)
         if not found:
             return None
         grids |= zip(oldest_first, found, strict=True)
     return [grids[at] for at in range(len(pieces))]
+
+
+def _open_both_ends(piece: Piece, options: ReadOptions) -> Grid:
+    """Open the first and the last rows of a file. They may not be needed, so a torn line is not an error."""
+    return permitted_grid(piece, replace(options, bad_lines="skip"), Tail(_ROWS_AT_EACH_END, with_head=True))
 
 
 def _group_into_logs(
@@ -103,7 +118,9 @@ def _group_into_logs(
     return list(logs.values())
 
 
-def _sort_files(log: list[int], previews: Sequence[ScannedRows], options: ReadOptions) -> list[int]:
+def _sort_files(
+    log: list[int], pieces: Sequence[Piece], previews: Sequence[ScannedRows], options: ReadOptions
+) -> list[int]:
     """Return the numbers of a log's files from the oldest, or none if their dates are ambiguous."""
     if len(log) == 1:
         return log
@@ -112,8 +129,14 @@ def _sort_files(log: list[int], previews: Sequence[ScannedRows], options: ReadOp
     date_order = options.dates or together.date_order
     if date_order is None and together.is_ambiguous:
         return []
-    typical = [_typical_time(each.values(date_order)) for each in times]
-    return [log[at] for at in np.argsort(typical, kind="stable")]
+    typical = np.array([_typical_time(each.values(date_order)) for each in times])
+    is_unset = np.isfinite(typical) & (typical < _FIRST_REAL_DAY) & together.are_dates
+    modified = np.array([pieces[at].content.stat().st_mtime_ns for at in log])
+    if is_unset.all():
+        return [log[at] for at in np.argsort(typical, kind="stable")]
+    for at in np.flatnonzero(is_unset):  # such a file follows those that were written before it
+        typical[at] = typical[~is_unset & (modified < modified[at])].max(initial=-np.inf)
+    return [log[at] for at in np.lexsort((modified * is_unset, typical))]
 
 
 def _typical_time(times: Array) -> float:
@@ -133,22 +156,22 @@ def _end_of_log(oldest_first: Sequence[Piece], options: ReadOptions) -> list[Gri
         masks = good_rows(scans)
         times = LogTimes.joined([scan.times for scan in scans if scan.times is not None])
         is_whole = len(scans) == len(oldest_first) and not scans[0].grid.rows_before
-        good_count = sum(map(np.count_nonzero, masks))
+        is_reading = np.concatenate([mask & scan.has_time for scan, mask in zip(scans, masks, strict=True)])
+        readings = np.flatnonzero(is_reading)
         knows_dates = options.dates or not times.is_ambiguous
-        if is_whole or (good_count >= options.latest and knows_dates):
+        if is_whole or (len(readings) >= options.latest and knows_dates):
             break
         lines *= 2
     date_order = options.dates or times.date_order
     if _is_out_of_order(times.values(date_order)):
         return None
 
-    surplus = good_count - options.latest
-    has_earlier_rows = surplus > 0 or not is_whole
+    has_earlier_rows = len(readings) > options.latest or not is_whole
+    too_old = readings[-options.latest] if has_earlier_rows else 0
     grids = []
     for scan, is_kept in zip(scans, masks, strict=True):
-        too_old = np.flatnonzero(is_kept)[: max(surplus, 0)]
-        surplus -= len(too_old)
-        is_kept[too_old] = False
+        is_kept[: max(too_old, 0)] = False
+        too_old -= len(scan)
         grids.append(select_rows(scan, is_kept))
     unread = [_without_rows(piece, grids[-1]) for piece in oldest_first[: -len(scans)]]
     for rank, grid in enumerate(unread + grids):
@@ -181,3 +204,20 @@ def _without_rows(piece: Piece, newest: Grid) -> Grid:
     return Grid(
         str(piece.content), newest.names, lambda: iter(()), withheld=newest.withheld, selection=selection
     )
+
+
+def cells_at_start(
+    pieces: Sequence[Piece], grids: Sequence[Grid], heading: str, options: ReadOptions
+) -> set[str]:
+    """Return a column's cells in the first rows of each log, unless `grids` have these rows too."""
+    cells: set[str] = set()
+    for piece, grid in zip(pieces, grids, strict=True):
+        selection = grid.selection
+        if selection is None or selection.rank != 0 or (selection.numbers < _FIRST_ROWS).any():
+            continue
+        start = _open_both_ends(piece, options)
+        if heading in start.names:
+            at = start.names.index(heading)
+            column = (cell for _, columns in start.chunks() for cell in columns[at])
+            cells.update(map(as_cell, islice(column, _FIRST_ROWS)))
+    return cells

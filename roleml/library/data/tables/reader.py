@@ -23,7 +23,7 @@ from roleml.library.data.tables.column_guesses import (
     lists_image_files,
 )
 from roleml.library.data.tables.group_columns import groups_in, only_date_column, times_in
-from roleml.library.data.tables.logs import open_grids
+from roleml.library.data.tables.logs import cells_at_start, open_grids
 from roleml.library.data.tables.named_columns import (
     Header,
     NamedColumns,
@@ -138,7 +138,15 @@ def _withheld_columns(
     readable = source.table.columns.keys() - (set(source.structure) - required) - set(named.files)
     headings = {name: written for name, written in header.written_names.items() if name in readable}
     table = source.table
-    suspects = suspects_in_earlier_rows(table, pieces, headings, labels=named.target + named.marks)
+
+    def is_old_label(name: str) -> bool:
+        """Return True for labels that mostly occur in the log's first rows too, as identifiers do not."""
+        if name not in named.target + named.marks:
+            return False
+        first_cells = cells_at_start(pieces, table.grids, headings[name], options)
+        return 2 * sum(value in first_cells for value in table.values(name)) > table.columns[name].filled
+
+    suspects = suspects_in_earlier_rows(table, pieces, headings, is_old_label)
     if not suspects:
         return withheld_identifiers(table, pieces, headings, required)
     all_rows = replace(options, latest=None)

@@ -6,7 +6,7 @@ The rule `min_count` counts rows, so it would take such an identifier for a freq
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
 
@@ -74,29 +74,23 @@ def withheld_identifiers(
 
 
 def suspects_in_earlier_rows(
-    table: Table, pieces: Sequence[Piece], headings: Mapping[str, str], labels: Collection[str]
+    table: Table, pieces: Sequence[Piece], headings: Mapping[str, str], is_old_label: Callable[[str], bool]
 ) -> dict[str, str]:
     """Return the columns, with types, that a site must judge in whole files, if `table` has their ends.
 
-    An identifier looks like a category in a few rows. If the inputs are all numbers, and no column is named
-    like an identifier, the files are not read again for the `labels` alone.
+    An identifier looks like a category in a few rows. So the files are read again, unless no column is named
+    like one, and `is_old_label` is True for each column of words.
     """
     is_partial = any(grid.selection and grid.selection.has_earlier_rows for grid in table.grids)
     if not (is_partial and floors().withholds_identifiers):
         return {}
     allowed = set(map(key_of, _allowed_columns(pieces)))
-    kinds = {
-        name: table.columns[name].kind for name, heading in headings.items() if key_of(heading) not in allowed
-    }
+    kinds = {name: table.columns[name].kind for name in headings if key_of(headings[name]) not in allowed}
     named = {name for name, kind in kinds.items() if kind != "vector" and is_identifier_name(headings[name])}
     words = {name for name, kind in kinds.items() if kind in ("category", "text")}
-    if not named and words <= set(labels):
+    if not named and all(map(is_old_label, words)):
         return {}
-    return {
-        name: "text" if kind == "text" else "category"
-        for name, kind in kinds.items()
-        if name in named | words
-    }
+    return {name: "text" if kinds[name] == "text" else "category" for name in kinds if name in named | words}
 
 
 def _allowed_columns(pieces: Sequence[Piece]) -> Iterator[str]:
