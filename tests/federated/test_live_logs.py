@@ -255,8 +255,7 @@ def test_rows_without_a_time_at_the_end_get_no_old_answer(name, untimed, models,
     assert federated.load(models[name]).predict("log.csv", latest=1) == []
     for options in ({}, {"latest": 1}):
         assert (
-            f"ends with {untimed} rows without a time"
-            in warnings_of(models[name], "log.csv", **options)[-1]
+            f"ends with {untimed} rows without a time" in warnings_of(models[name], "log.csv", **options)[-1]
         )
 
 
@@ -350,6 +349,8 @@ def test_start_from_inherits_the_options_and_zero_removes_them():
     assert continued(latest=0) == (900, None, "1min", True)
     write("log.csv", lines[:750])
     assert continued()[-1], "an older copy of the log"
+    with pytest.raises(ConfigError, match="was trained with 'window: 5'; write that too"):
+        federated.train("mlp", "log.csv", start_from=first, **SHORT)
     with pytest.raises(ConfigError, match="line 702"):
         continued(bad_lines="error", latest=0)
 

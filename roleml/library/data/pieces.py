@@ -51,6 +51,7 @@ from roleml.shared.suggestions import did_you_mean, nearest
 _SPLITS_BY_TUPLE_LENGTH = {2: ("train", "test"), 3: ("train", "validation", "test")}
 UNUSED_IMAGES = "the images beside the table are not used; if a column has their names, name it in 'files'"
 
+_ROTATED = re.compile(r"\.(csv|tsv|jsonl)[-.][-\d]+(\.gz)?$")
 _BUILT_IN = ("digits", "mnist")
 #: Many other files have these suffixes, so they only count as tables in a folder without other data.
 _UCI_SUFFIXES = (".data", ".dat")
@@ -468,6 +469,15 @@ def _files_and_stores(root: Path) -> tuple[list[Path], set[Path]]:
     return sorted(files, key=lambda file: file.parts), recognised | stores
 
 
+def _rotation_warnings(files: Sequence[Path]) -> list[str]:
+    """Return a warning on rotated logs such as `log.csv.1`, whose names are not those of tables."""
+    rotated = [file.name for file in files if _ROTATED.search(file.name)]
+    if not rotated:
+        return []
+    advice = "keep the suffix last, as in log.1.csv, for example with logrotate's 'extension'"
+    return [f"the rotated logs {some(rotated, 3)} are not read; {advice}"]
+
+
 def _expand_folder(root: Path, options: DataOptions, warnings: list[str]) -> list[Piece]:
     """Return the tables or recognised data below `root`, with the clients and splits that paths imply.
 
@@ -475,6 +485,7 @@ def _expand_folder(root: Path, options: DataOptions, warnings: list[str]) -> lis
     files are unused.
     """
     files, recognised = _files_and_stores(root)
+    warnings += _rotation_warnings(files) if options.latest else []
     images = [file for file in files if file.name.lower().endswith(IMAGE_SUFFIXES)]
     readable = [
         file

@@ -7,11 +7,10 @@ from pathlib import Path
 from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.common.reader_tools import Piece
 from roleml.library.data.common.strings import key_of, some
-from roleml.library.data.tables.bad_lines import MIN_LINES_READ
 from roleml.library.data.tables.file_ends import Tail
 from roleml.library.data.tables.formats import as_cell, grid_of, is_text_log
 from roleml.library.data.tables.grid import Grid
-from roleml.library.data.tables.logs import open_grids
+from roleml.library.data.tables.logs import MIN_LINES_READ, open_grids
 from roleml.shared.suggestions import did_you_mean
 
 

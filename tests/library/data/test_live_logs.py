@@ -367,6 +367,42 @@ def test_rows_that_are_written_during_the_reading_are_left_for_the_next_one(monk
     assert loads("log.csv", **SKIP) == list(range(40))
 
 
+@pytest.mark.parametrize(
+    "debris", [b"\0" * 16384, b"\xff" * 4 + b"\n", b"2026-01-01 00:00:00,6\xfe\xff\x81,eco,1,fine\n"]
+)
+@pytest.mark.parametrize("rows_after", [0, 50])
+@pytest.mark.parametrize("rows", [100, 3000])
+def test_the_debris_of_a_power_cut_is_skipped(debris, rows_after, rows):
+    lines = [line.encode() for line in lines_of(clean_log(rows))]
+    lines.insert(rows - rows_after, debris)
+    Path("log.csv").write_bytes(HEADER.encode() + b"".join(lines))
+    assert loads("log.csv", latest=80, **SKIP) == list(range(rows - 80, rows))
+
+
+def test_skipping_does_not_hide_another_encoding():
+    text = clean_log(50).assign(mode="Störung").to_csv(index=False)
+    Path("log.csv").write_bytes(text.encode("cp1252"))
+    assert read("log.csv", **ROWS | {"columns": ["mode"]}, **SKIP).schema.inputs[0].categories == ["Störung"]
+    with pytest.raises(ValueError, match="cannot be read as utf-8"):
+        read("log.csv", **ROWS, encoding="utf-8", **SKIP)
+
+
+def test_in_the_end_of_a_log_only_a_changed_format_makes_few_bad_lines_an_error():
+    lines = lines_of(clean_log(5000))
+    lines[-600:-100:25] = ["1,2\n"] * 20
+    assert loads(write("burst.csv", lines), latest=50, **SKIP) == list(range(4950, 5000))
+    with pytest.raises(ValueError, match="if the format has changed"):
+        loads(write("changed.csv", [*lines, *["1,2\n"] * 4]), latest=50, **SKIP)
+
+
+def test_a_training_on_the_latest_rows_warns_of_a_reset_clock_and_of_unread_files():
+    write("logs/log.csv", [*lines_of(clean_log(200)), *lines_of(clean_log(20, start="1970"))])
+    write("logs/log.csv.1", lines_of(clean_log(200, start="2025")))
+    clock, rotated = notes_of(read("logs", **ROWS, latest=300))
+    assert clock.endswith("check the clock")
+    assert rotated.startswith("the rotated logs log.csv.1 are not read")
+
+
 def test_a_frame_has_no_bad_lines():
     table = clean_log(50).astype({"time": str})
     table.loc[7, "time"] = "soon"

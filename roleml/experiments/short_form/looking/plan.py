@@ -227,7 +227,10 @@ class Plan(PlanOptions):
         """Return the `LOG_OPTIONS` of the model in `start_from`. Sites get them with their `SampleFormat`."""
         if self.options.data is None or self._schema is not None or self.earlier is None:
             return {}
-        return log_options_in_use(self.earlier.stored.description["options"])
+        inherited = log_options_in_use(self.earlier.stored.description["options"])
+        if not self.options.window:  # the error on a missing `window` comes later, and says more
+            return {name: value for name, value in inherited.items() if name not in SERIES_OPTIONS}
+        return inherited
 
     def _stream_rule(self) -> bool | str:
         """Return the option `in_steps` for the clients' streams. A resumed run keeps its own."""

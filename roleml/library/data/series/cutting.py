@@ -16,7 +16,7 @@ from roleml.library.data.series import timeline
 from roleml.library.data.series.breaks import are_copies, explain_shared_times, explain_short_stretches
 from roleml.library.data.series.division import split_rows
 from roleml.library.data.series.forecasts import interpolated_steps
-from roleml.library.data.series.latest import keep_latest
+from roleml.library.data.series.latest import keep_latest, warnings_on_reset_clocks
 from roleml.library.data.series.resampling import require_mostly_filled, resample, step_length
 from roleml.library.data.series.usual_steps import notes_on_different_steps
 from roleml.library.data.series.window_source import WindowSource, places_in_files
@@ -52,6 +52,7 @@ def cut_windows(source: Source, options: DataOptions, *, for_prediction: bool = 
     windows = _sort(require_table(source, "window"), options)
     if options.latest and not for_prediction:
         windows = keep_latest(windows, options.latest)
+        windows.warnings += warnings_on_reset_clocks(windows)
     _check_repeated_times(windows, options)
     if options.resample:
         windows = resample(windows, options)
@@ -259,7 +260,8 @@ def require_windows(windows: WindowSource, options: DataOptions, steps: timeline
         advice = "pass more rows" if options.schema else f"pass more rows, or lower {sizes}"
         if options.latest:
             advice = f"raise 'latest', or {advice}"
-        advice = explain_short_stretches(windows, steps, options, needed) or advice
+        if not options.latest or options.latest > 2 * needed:
+            advice = explain_short_stretches(windows, steps, options, needed) or advice
         raise ValueError(f"a window needs {needed:,} {kind} of one series without a gap{found}; {advice}")
     for part in ("validation", "test") if options.group is None else ():
         is_wanted = options.share(part) or PARTS.index(part) in windows.row_parts

@@ -5,15 +5,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import numpy as np
 
+from roleml.core.advisories import advisory
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array
 from roleml.library.data.series.timeline import spans
 from roleml.library.data.series.window_source import WindowSource, places_in_files
-from roleml.library.data.tables.bad_lines import MIN_LINES_READ
 from roleml.library.data.tables.grid import Selection
+from roleml.library.data.tables.logs import MIN_LINES_READ
 
 #: `predict` looks back so many windows for the last value of a column.
 LOOK_BACK_WINDOWS = 10
@@ -60,6 +61,20 @@ def follows_written_order(windows: WindowSource, span: slice) -> bool:
     """Return True if the written order has chosen the rows of a series."""
     selection = selection_at(windows, span.start)
     return selection is not None and selection.rank is not None
+
+
+@advisory("the clocks")
+def warnings_on_reset_clocks(windows: WindowSource) -> Iterator[str]:
+    """Yield a warning if the last rows of a log have earlier times than others, as after a reboot."""
+    for span in spans(windows.series):
+        if follows_written_order(windows, span):
+            last_written = np.median(written_order(windows, span)[-_FIRST_ROWS:])
+            if last_written < span.stop - 2 * _FIRST_ROWS:
+                yield (
+                    "the last written rows of a log are not the latest in time, so the test set has older "
+                    "rows; check the clock"
+                )
+                return
 
 
 def untimed_rows_after(windows: WindowSource, position: int) -> int:

@@ -175,10 +175,13 @@ class _SeriesCheck:
         dead = [
             name for name in self.windows.inputs if 2 * missing[table.columns[name].at] > self.windows.window
         ]
+        is_empty = self.windows.is_empty
+        is_slow = is_empty is not None and 2 * is_empty[window].sum() > self.windows.window
+        advice = "write a row in each step of 'resample'" if is_slow else "check the sensor"
         if dead:
             yield (
                 f"most of the latest window has no valid reading of {some(map(repr, dead))}, so its answer "
-                "rests on an earlier value or on the mean; check the sensor"
+                f"rests on an earlier value or on the mean; {advice}"
             )
         unknown = latest.columns_beyond_reach(self.windows, self.span, self.asked)
         if unknown:

@@ -13,12 +13,9 @@ from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.tables.grid import Chunk, Grid, Selection
 from roleml.library.data.tables.log_times import LogTimes, TimeParser, find_time_column
-from roleml.library.data.tables.text_file import BAD_LINE_SHARE, FEW_BAD_LINES
+from roleml.library.data.tables.text_file import BAD_LINE_SHARE, FEW_BAD_LINES, are_few_lines
 from roleml.library.floors import SUBMITTED, floors, warn_owner
 from roleml.shared.units import counted
-
-#: At least so many lines of a log are read, so that a few bad ones are a small share of them.
-MIN_LINES_READ = 1000
 
 
 @dataclass(frozen=True)
@@ -82,9 +79,10 @@ def good_rows(scans: Sequence[ScannedRows]) -> list[Array]:
 
 
 def _require_few_bad_lines(scan: ScannedRows) -> None:
-    count = np.count_nonzero(scan.is_bad)
-    lines = max(len(scan), min(len(scan) + scan.grid.rows_before, MIN_LINES_READ))
-    if count <= max(FEW_BAD_LINES, BAD_LINE_SHARE * lines):
+    """Raise ValueError if too many lines are bad. If the last ones are, unread lines do not count."""
+    count = int(np.count_nonzero(scan.is_bad))
+    has_changed = scan.is_bad[-FEW_BAD_LINES - 1 :].all()
+    if are_few_lines(count, len(scan) if has_changed else len(scan) + scan.grid.rows_before):
         return
     found = f"more than {BAD_LINE_SHARE:.0%} of the lines of {scan.grid.name}"
     if not _is_at_site():

@@ -14,7 +14,7 @@ from typing import IO, NamedTuple
 import numpy as np
 
 from roleml.library.data.common.options import ReadOptions
-from roleml.library.data.tables.text_file import FEW_BAD_LINES, TextFile, open_bytes
+from roleml.library.data.tables.text_file import FEW_BAD_LINES, TextFile, has_wide_characters, open_bytes
 
 #: enough lines for the guesses about the delimiter and the header
 _HEAD_LINES = 130
@@ -80,7 +80,7 @@ def open_text(path: Path, options: ReadOptions, tail: Tail | None) -> tuple[Text
         head = b"".join(islice(iter(partial(file.readline, _MOST_LINE_BYTES), b""), head_lines))
         is_plain = head.count(b"\n") == len(head.splitlines()) == head_lines
         found = _last_lines(file, tail.lines, len(head), len(head) // head_lines) if is_plain else None
-    if found is None or _has_wide_characters(head, options.encoding):
+    if found is None or _has_wide_line_ends(head, options.encoding):
         return text_of(options.encoding), None
     begin, last = found
     open_quotes = len(_OPEN_QUOTE.findall(last, 0, last.rfind(b"\n") + 1)) if b'"' in last else 0
@@ -107,8 +107,8 @@ def _last_lines(file: IO[bytes], count: int, head_bytes: int, line_bytes: int) -
         length *= 2
 
 
-def _has_wide_characters(head: bytes, encoding: str | None) -> bool:
+def _has_wide_line_ends(head: bytes, encoding: str | None) -> bool:
     """Return True for UTF-16 and UTF-32, in which a line end is more than one byte."""
     if encoding:
         return bool(re.fullmatch(r"(?i)u(tf)?[-_]?(16|32).*", encoding))
-    return 4 * head.count(0) > len(head) or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return has_wide_characters(head) or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))

@@ -17,7 +17,6 @@ from roleml.library.data.common.options import ReadOptions, listed
 from roleml.library.data.common.reader_tools import Array, Piece
 from roleml.library.data.common.strings import key_of
 from roleml.library.data.tables.bad_lines import (
-    MIN_LINES_READ,
     ScannedRows,
     good_rows,
     scan_rows,
@@ -31,6 +30,8 @@ from roleml.library.data.tables.named_columns import SPLIT_NAMES
 from roleml.library.data.tables.permitted_columns import permitted_grid
 from roleml.library.data.tables.text_file import BAD_LINE_SHARE, open_bytes
 
+#: At least so many lines of a log are read, so that they show its format and its usual step.
+MIN_LINES_READ = 1000
 #: the first and the last rows of a file whose times place it in its log
 _ROWS_AT_EACH_END = 21
 _FIRST_ROWS = 100

@@ -30,6 +30,9 @@ _BINARY = re.compile(
     rb"PK\x03\x04|\xd0\xcf\x11\xe0|PAR1\x15|ARROW1\0|\x89|\xff\xd8|\x93N|\x1f\x8b|BZh\d1AY|\xfd7z"
     rb"|\(\xb5/\xfd|SQLite format|%PDF-|(?s:.{257})ustar(?:  )?\0"
 )
+#: the zeros that a power cut may leave
+_ZEROS = re.compile(rb"\0{16,}")
+_UNDECODABLE_LINE = re.compile("^[^\n\udc80-\udcff]*[\udc80-\udcff][^\r\n]*", re.MULTILINE)
 #: in Western text, other bytes than ASCII stand alone or in pairs, and no symbol is inside a word
 _NOT_WESTERN = re.compile(
     rb"[\x80-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[\xc0-\xff]{3}|[a-z][\xb3\xb9\xbf\x9f][a-z]"
@@ -69,13 +72,13 @@ class TextFile:
 
         Byte order marks and NUL characters are removed. Raise ValueError if the file has another encoding.
         """
-        errors = "replace" if self._may_be_torn else "strict"
+        errors = "surrogateescape" if self._may_be_torn else "strict"
         try:
             with self._open() as file, io.TextIOWrapper(file, self.encoding, errors, newline="") as text:
                 while block := text.read(size):
                     block += self._rest_of_line(text, block)
-                    if self._may_be_torn and _has_other_encoding(block):
-                        raise UnicodeError
+                    if self._may_be_torn and not block.isascii():
+                        block = _with_undecodable_lines_cut(block)
                     if "\ufeff" in block:
                         block = re.sub("(?<![^\r\n])\ufeff+", "", block)
                     if "\0" in block:
@@ -122,7 +125,7 @@ class TextFile:
                     return encoding
             if _BINARY.match(block):
                 raise ValueError(f"{self.path} is not a text file; unpack it, or save it as CSV or .xlsx")
-            if 4 * block.count(0) > len(block):
+            if has_wide_characters(block):
                 if block[1::2].count(0) > block[::2].count(0):
                     return "utf-16-le"
                 return "utf-16-be"
@@ -160,16 +163,30 @@ def open_bytes(path: Path) -> Iterator[Any]:
         raise ValueError(f"{path} is damaged: {error}") from error
 
 
-def _has_other_encoding(block: str) -> bool:
-    """Return True if decoding has replaced more characters than a few torn lines explain."""
-    return block.count("\ufffd") > max(FEW_BAD_LINES, BAD_LINE_SHARE * block.count("\n"))
+def _with_undecodable_lines_cut(block: str) -> str:
+    """Replace each line with invalid bytes by one sign. Raise UnicodeError if there are many."""
+    cut, count = _UNDECODABLE_LINE.subn("\ufffd", block)
+    if not are_few_lines(count, block.count("\n")):
+        raise UnicodeError
+    return cut
+
+
+def are_few_lines(count: int, lines: int) -> bool:
+    """Return True if so many bad lines among `lines` do not mean that a file's format has changed."""
+    return count <= max(FEW_BAD_LINES, BAD_LINE_SHARE * lines)
+
+
+def has_wide_characters(start: bytes) -> bool:
+    """Return True if the first bytes of a file have the zeros of UTF-16 or UTF-32, apart from whole runs."""
+    start = _ZEROS.sub(b"", start)
+    return 4 * start.count(0) > len(start)
 
 
 def _is_torn_utf8(block: bytes) -> bool:
-    """Return True if most characters outside of ASCII are valid UTF-8, as after a cut within one."""
-    text = block.decode(errors="replace")
-    invalid = text.count("\ufffd")
-    return len(text) - len(text.encode("ascii", "ignore")) - invalid > invalid
+    """Return True if only a few lines are not UTF-8, and Western European text does not explain them."""
+    text = block.decode(errors="surrogateescape")
+    others, count = _UNDECODABLE_LINE.subn("", text)
+    return are_few_lines(count, text.count("\n")) and bool(not others.isascii() or _NOT_WESTERN.search(block))
 
 
 def _is_ascii(block: bytes, decoder: codecs.IncrementalDecoder) -> bool:
