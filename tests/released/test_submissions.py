@@ -150,6 +150,16 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
 ]
 #: the features of `REFUSED` that the last release lacks too
 UNRELEASED: set[str] = set()
+#: the features of `REFUSED` that 1.1.0 lacks
+NEW_IN_1_2_0 = {
+    "reread_streams",
+    "has_personal_model",
+    "channel_axis",
+    "valid",
+    "groups in npz files",
+    "windows",
+    "learning without labels",
+}
 
 
 @pytest.fixture(autouse=True)
@@ -198,18 +208,19 @@ def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
     later_options -= set(released_options.split())
     assert later_options <= {name for _, options in runs for name in options}, "add it to one of the lists"
 
-    unreleased = [f"later RoleML for .*{feature}" for feature in UNRELEASED]
-    refusals = {answer: rf"{answer} \(version \d+\.\d+\.\d+\)" for answer in unreleased}
     # A site checks the features first. It then refuses code that its owner has not allowed.
     has_feature = "accepted|is not allowed here, and the run is not signed"
-    _, *lines = judge(package_of(LAST_RELEASE), len(runs))
-    for (answer, options), line in zip(runs, lines, strict=True):
-        needs_own_code = options.get("model") in (
-            "some/model",
-            "./chat",
-            "./reasoner",
-        ) or "released_readers" in options.get("reader", "")
-        assert re.search(refusals.get(answer, has_feature if needs_own_code else "accepted"), line), options
+    for version, features in [("5bfe1437", NEW_IN_1_2_0 | UNRELEASED), (LAST_RELEASE, UNRELEASED)]:
+        missing = [f"later RoleML for .*{feature}" for feature in features]
+        refusals = {answer: rf"{answer} \(version \d+\.\d+\.\d+\)" for answer in missing}
+        _, *lines = judge(package_of(version), len(runs))
+        for (answer, options), line in zip(runs, lines, strict=True):
+            has_own_model = options.get("model") in ("some/model", "./chat", "./reasoner")
+            needs_own_code = (
+                has_own_model or "released_" in f"{options.get('reader')} {options.get('algorithm')}"
+            )
+            expected = refusals.get(answer, has_feature if needs_own_code else "accepted")
+            assert re.search(expected, line), (version, options)
 
 
 @pytest.mark.parametrize(
