@@ -19,6 +19,7 @@ from roleml.library.federated import FLCoordinator
 from roleml.library.rounds.clients.participation import UnreachableQuorumError
 from roleml.library.rounds.results.stopping import Goal
 from roleml.library.trainers.base import BaseModelMaintainer
+from roleml.library.trainers.personal import KeptLayers
 from roleml.runs.reading.reader import Reader
 from tests.federated.personal_algorithms import Declared, Undeclared
 from tests.kills import BETWEEN_ROUNDS, WITHIN_ROUND, copying_checkpoints
@@ -143,6 +144,18 @@ def test_a_killed_run_returns_the_models_of_the_named_rounds(algorithm):
         assert run.result["clients.test_loss"] == stopped.result["clients.test_loss"]
 
 
+def test_a_run_that_is_killed_in_a_better_round_still_has_the_layers_of_the_saved_one(monkeypatch):
+    improving = [{**each, "validation": each["train"]} for each in CLIENTS]
+    with copying_checkpoints("saved", after_round=1):
+        assert train(FEDPER, 2, improving, checkpoint="saved").result["round"] == 1
+    first = stopped_at(FEDPER, 1)
+    # The repeated round need not be better again: other clients may take part in it.
+    monkeypatch.setattr(Goal, "record", lambda *_, **__: None)
+    run = train(FEDPER, 2, improving, checkpoint=WITHIN_ROUND, resume=True)
+    assert run.result["round"] == 0
+    assert_equal_clients(run, first)
+
+
 def test_the_layers_of_an_abandoned_round_do_not_join_the_weights_of_the_round_before(monkeypatch):
     train_round = FLCoordinator._train_with_meter
 
@@ -200,6 +213,26 @@ def forget_layers_at_client2(monkeypatch):
     return ("client2",)
 
 
+def keep_layers_too_late_at_client2(monkeypatch):
+    """Let client2 miss each request to keep its layers, and make the copy when it has trained further."""
+    load = BaseModelMaintainer._receive
+    missed = []
+
+    def miss(*request):
+        missed.append(request)
+        raise TimeoutError
+
+    def catch_up_and_load(role, *arguments):
+        if role.id.actor_name == "client2":
+            role._kept_personal_layers.keep = miss
+            for request in missed:
+                KeptLayers.keep(role._kept_personal_layers, *request)
+        return load(role, *arguments)
+
+    monkeypatch.setattr(BaseModelMaintainer, "_receive", catch_up_and_load)
+    return ("client2",)
+
+
 def evaluate_without_the_base_class(monkeypatch):
     def evaluate(role, part=None):
         return role._round_tests.at_clients(role.model(), part, goal=role.goal)
@@ -208,7 +241,9 @@ def evaluate_without_the_base_class(monkeypatch):
     return ()
 
 
-@pytest.mark.parametrize("obstacle", [forget_layers_at_client2, evaluate_without_the_base_class])
+@pytest.mark.parametrize(
+    "obstacle", [forget_layers_at_client2, keep_layers_too_late_at_client2, evaluate_without_the_base_class]
+)
 def test_without_the_best_layers_the_last_round_is_the_result_with_a_caveat(obstacle, monkeypatch):
     last = stopped_at(FEDPER, ROUNDS)
     sites = obstacle(monkeypatch)

@@ -84,6 +84,17 @@ def test_a_forecast_is_scored_against_the_last_value_and_plotted(tables: dict[st
     assert "by always predicting the last value" in str(tested)
 
 
+def test_the_unit_of_a_target_changes_only_its_own_forecast(tables: dict[str, pd.DataFrame]) -> None:
+    def forecasts(table: pd.DataFrame) -> np.ndarray:
+        run = federated.train("mlp", table, clients=1, **{**FORECAST, "target": ["load", "heat"]})
+        return np.array([each["prediction"] for each in run.predict(table)])
+
+    table = tables["north"]
+    usual = forecasts(table)
+    assert np.ptp(usual, axis=1).all(), "an untrained model repeats the last value, in any unit"
+    np.testing.assert_allclose(forecasts(table.assign(heat=1024 * table["heat"])), usual * [1, 1024], 1e-3)
+
+
 def test_a_failure_of_the_plot_does_not_stop_a_forecast(
     tables: dict[str, pd.DataFrame], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

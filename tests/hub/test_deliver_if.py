@@ -385,9 +385,14 @@ IN_USE = ComparedModel(1, "")
     [
         (None, None, None, ""),
         ("manual", None, None, "'deliver_if' asks for a manual release"),
+        ("Manual", None, None, "'deliver_if' asks for a manual release"),
+        ("Not-Worse", None, None, "the hub cannot read its scores"),
         ({"accuracy": 0.85, "loss": 0.4}, None, TESTED, ""),
         ({"accuracy": 0.9}, None, TESTED, "its accuracy is 0.85, below the limit 0.9"),
         (["Not-Worse", {"loss": 0.3}], None, TESTED, "its loss is 0.4, above the limit 0.3"),
+        ([{"loss": 0.5}, {"accuracy": 0.9}], None, TESTED, "its accuracy is 0.85, below the limit 0.9"),
+        ({"loss": 0.5, "accuracy": 0.9}, None, TESTED, "its accuracy is 0.85, below the limit 0.9"),
+        ([{"accuracy": 0.8}, "manual"], None, TESTED, "'deliver_if' asks for a manual release"),
         ({"f1": 0.1}, None, TESTED, "its test has no value for f1"),
         ({"accuracy": 0.1}, None, {"clients.val_accuracy": 0.99}, "its final test has failed"),
         ("not-worse", None, None, "the hub cannot read its scores"),
@@ -423,6 +428,13 @@ IN_USE = ComparedModel(1, "")
             {**TESTED, "comparison": {**PAIRED, "interval": [-0.03, -0.01]}},
             "it is worse than the model in use, from run 1; it has accuracy 0.850 against 0.870 for the "
             "model in use, on 99 samples (95% interval of the difference: -0.030 to -0.010)",
+        ),
+        (
+            "not-worse",
+            IN_USE,
+            {**TESTED, "comparison": PAIRED},
+            "it cannot be compared with the model in use, from run 1: an interval needs more than one group "
+            "of test samples; it has accuracy 0.850 against 0.870 for the model in use, on 99 samples",
         ),
         (
             "not-worse",

@@ -358,6 +358,18 @@ def test_rare_values_are_replaced_in_the_targets_of_a_forecast(
     assert not any(y.any() for _, y in data.batches())
 
 
+@pytest.mark.parametrize("step", [0, 5, 9])
+def test_a_frequent_value_is_replaced_at_a_step_of_a_forecast_where_one_window_has_it(
+    impose: Impose, step: int
+) -> None:
+    table = counting(alarm=flagged([*range(2, 100, 10), 30 + step]))
+    options = {"target": "alarm", "window": 10, "horizon": 10, "stride": 10, "shuffle": False, **WHOLE}
+    usual = [0, 0, 1, 0, 0, 0, 0, 0, 0, 0]
+    assert read(table, **options).arrays()[1].tolist().count(usual) == 8
+    impose(min_count=5, least_rows=5)
+    assert [each.tolist() for _, y in read(table, **options).batches() for each in y] == [usual] * 9
+
+
 def test_min_count_holds_for_the_windows_of_each_split_and_class(impose: Impose) -> None:
     impose(min_count=5, least_rows=5)
     table = counting(state=np.where(flagged(range(30, 40)), "worn", "fine"))

@@ -338,6 +338,36 @@ def test_client_level_dp_sends_only_the_update_of_own_steps(run: Run) -> None:
 
 
 @pytest.mark.check
+@pytest.mark.parametrize(
+    "script",
+    [
+        lambda local, see: see(next(local.batches())),
+        lambda local, see: see(next(local.batches(measuring=True))),
+        lambda local, see: local.train(batch_term=lambda batch, _: see(batch) or 0),
+    ],
+    ids=["batches", "measuring", "batch_term"],
+)
+def test_under_min_count_each_way_to_see_batches_forbids_a_state(
+    run: Run, script: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def send_a_row(local: LocalTraining) -> Any:
+        seen: list[Any] = []
+        script(local, seen.append)
+        return seen[0][0][0]
+
+    def send_a_constant(local: LocalTraining) -> Any:
+        local.train()
+        return 7
+
+    monkeypatch.setenv(FLOORS, "")
+    impose(Floors(active=True, min_count=5, least_rows=5), tmp_path / "floors.json")
+    data = read((X, Y), test=0, validation=0, batch_size=8).batches()
+    assert run(send_a_constant, data=data)["state"] == 7
+    with pytest.raises(rml.CallerError, match="'min_count' cannot check the values"):
+        run(send_a_row, data=data)
+
+
+@pytest.mark.check
 def test_under_min_count_batches_have_only_allowed_rows_and_nothing_else_is_sent(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
