@@ -493,6 +493,8 @@ def script(**reading: Any) -> Any:
         (role(test=VISITS, validation=0.1), ""),
         (role(test=PATIENTS), "needs one path each"),
         (role(validation="/site"), "needs one path each"),
+        (role(validation=VISITS, test=PATIENTS), "needs one path each"),
+        (role(validation=VISITS, test=VISITS), "needs one path each"),
         (role(source=[PATIENTS, PATIENTS]), "needs one path each"),
         (role(source=["public.csv", "public.csv"]), ""),
         (role(constructor="my_app.read", source="public.csv"), ""),
