@@ -34,6 +34,7 @@ pytest.register_assert_rewrite("tests.messaging", "tests.broker", "tests.faults"
 pytest_plugins = [
     "tests.broker.fixtures",
     "tests.durations",
+    "tests.expired_waits",
     "tests.garbage",
     "tests.matrices",
     "tests.second_try",

@@ -9,7 +9,7 @@ from roleml.hub.execution.job import NO_LOGIN
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.shared.usage import CommandError
 from tests.broker.fixtures import vhost_on
-from tests.hub.world import DEADLINE_S, study, world_on
+from tests.hub.world import study, world_on
 
 pytestmark = [pytest.mark.broker, pytest.mark.extra]  # signatures
 
@@ -28,7 +28,8 @@ def test_a_removed_site_and_the_watch_of_a_removed_user_stop_and_say_why(broker_
 
         with pytest.raises(CommandError, match=r"ended the login of alice: .* has removed this user"):
             watch(world.client(), number, remove_once)
-        assert world.programs["north"].wait(DEADLINE_S) == NO_LOGIN
+        world.until(lambda: world.programs["north"].poll() is not None)
+        assert world.programs["north"].returncode == NO_LOGIN
         world.until(lambda: not world.processes("north"))
         (fault,) = SiteRecord(tmp_path / "roleml-north").faults()
         assert "operator has removed this site" in fault

@@ -26,6 +26,7 @@ from roleml.hub.common.signatures import public_key
 from roleml.shared.process_tree import is_running
 from tests.broker.broker import Broker
 from tests.broker.provisioned import PASSWORD, provisioned
+from tests.expired_waits import LongWait
 from tests.programs import ROOT, Program
 
 USERS, ADMIN = ["alice", "bob"], "carol"
@@ -177,11 +178,11 @@ class World(contextlib.ExitStack):
         return number
 
     def seen(self, number: int, condition: Callable[[RunView], object], user: str = "alice") -> RunView:
-        end_s = time.monotonic() + DEADLINE_S
+        wait = LongWait(DEADLINE_S)
         for view in self.client(user).follow(number):
             if view is not None and condition(view):
                 return view
-            assert time.monotonic() < end_s, f"{view}\n{self.log('hub')}"
+            wait.check(lambda view=view: f"{view}\n{self.log('hub')}")
         raise AssertionError(f"{view}\n{self.log('hub')}")
 
     def ended(self, number: int, user: str = "alice") -> RunView:
@@ -192,9 +193,9 @@ class World(contextlib.ExitStack):
         return fetch(self.client(user), number, self.folder / "fetched" / str(number))[1].folder
 
     def until(self, condition: Callable[[], object]) -> None:
-        end_s = time.monotonic() + DEADLINE_S
+        wait = LongWait(DEADLINE_S)
         while not condition():
-            assert time.monotonic() < end_s, "\n".join(map(self.log, self.urls))
+            wait.check(lambda: "\n".join(map(self.log, self.urls)))
             time.sleep(0.2)
 
 
