@@ -26,7 +26,6 @@ from tests.broker.ports import ports_of_this_process
 START_DEADLINE_S = 90.0
 STOP_DEADLINE_S = 20.0
 COOKIE = "roleml-tests"
-QUICK_START = Path(__file__).with_name("quick_start.erl")
 #: Each minute, this monitor would start another Erlang VM. That takes two thirds of an idle node's time.
 PAUSE_EPMD_MONITOR = "catch sys:suspend(rabbit_epmd_monitor), ok"
 
@@ -259,10 +258,6 @@ class Node(Administration):
             last_will.append(f"umount --lazy {folder}/data")
         return {
             **self._files().environment(),
-            # The start script splits this at spaces, so the Erlang code is in a file.
-            # "+sbwt none" turns off busy waiting, since the tests run several idle nodes.
-            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+sbwt none +sbwtdcpu none +sbwtdio none "
-            f'-eval file:eval("{folder}/console.erl")',
             "ROLEML_CONSOLE_FOLDER": str(folder),
             "ROLEML_CONSOLE_PATIENCE_MS": str(round(1000 * START_DEADLINE_S)),
             "ROLEML_CONSOLE_LAST_WILL": "; ".join(last_will) or "true",
@@ -274,7 +269,6 @@ class Node(Administration):
                 raise NodeError(f"the server in {self.server.root} is run with chroot, which needs root")
             self.folder = Path(tempfile.mkdtemp(prefix="roleml-broker-", dir=self.server.scratch))
             (self.folder / "console.erl").write_text(SOURCE.read_text())
-            shutil.copy(QUICK_START, self.folder)
             if self.data_bytes is not None:
                 self._mount(self.folder / "data", self.data_bytes)
         self._files().write()
@@ -292,10 +286,10 @@ class Node(Administration):
 
     def _launch(self) -> None:
         assert self.folder is not None
-        environment = self._environment()
-        # Only the flags of this variable come before the one that starts RabbitMQ.
-        quick_start = self.server.inside(self.folder) / QUICK_START.name
-        environment["ERL_AFLAGS"] += rf" -eval file:eval(\"{quick_start}\")"
+        environment = self._environment() | self._files().quick_environment()
+        # The start script splits this at spaces, so the Erlang code is in a file.
+        console = self.server.inside(self.folder) / "console.erl"
+        environment["RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS"] += f' -eval file:eval("{console}")'
         self._process = self._spawn(self.server.command("rabbitmq-server"), environment)
 
     def _spawn(self, command: list[str], environment: Mapping[str, str]) -> subprocess.Popen[bytes]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ import pika
 import pytest
 
 from roleml.cli.main import main
+from roleml.messaging.rabbitmq.private import node
 from roleml.messaging.rabbitmq.private.broker import MANAGEMENT_OFFSET, PrivateBroker, is_running
 from roleml.messaging.rabbitmq.private.node import free_ports
 from roleml.messaging.rabbitmq.private.server import Server
@@ -78,6 +80,8 @@ def test_a_broker_starts_once_stops_and_starts_again_with_its_data(broker: Broke
         channel.confirm_delivery()
         channel.basic_publish("", "kept", b"still here", pika.BasicProperties(delivery_mode=2))
     assert broker.folder.stat().st_mode & 0o077 == 0
+    ask = [broker.folder / "node1/rabbitmqctl", "eval", "application:get_key(xmerl, modules)."]
+    assert subprocess.check_output(ask, text=True) == "{ok,[]}\n", "the quick start has no effect"
     again = broker.up_json("--port", str(port))
     assert again == first, "a running broker is not changed"
 
@@ -105,6 +109,23 @@ def test_a_broker_that_does_not_start_is_explained_and_leaves_no_process(
     assert "while starting" in text
     assert "no.such.setting" in text
     assert PrivateBroker(broker.folder).running() is None
+
+
+@pytest.mark.parametrize(
+    "script",
+    ["erlang:halt(1).", pytest.param("no_such_module:call().", marks=pytest.mark.long)],
+    ids=["ends the node", "raises"],
+)
+def test_a_broker_starts_as_usual_if_its_quick_start_fails(
+    broker: Broker, broker_server: Server, script: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    failing = tmp_path / "quick_start.erl"
+    failing.write_text(f'file:write_file(os:getenv("HOME") ++ "/tried", ""), {script}\n')
+    monkeypatch.setattr(node, "_QUICK_START", failing)
+    running = PrivateBroker(broker.folder).start(broker_server, free_ports(1))
+    assert (broker.folder / "node1/tried").exists()
+    with channel_to(running.url) as channel:
+        assert channel.queue_declare("new", durable=True).method.queue == "new"
 
 
 def test_a_port_in_use_is_refused_before_a_process_starts(

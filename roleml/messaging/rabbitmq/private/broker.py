@@ -7,7 +7,7 @@ import hashlib
 import json
 import shlex
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -157,7 +157,8 @@ class PrivateBroker:
         the administrator.
 
         Raises:
-            BrokerNotUpError: a node ended, or took longer than two minutes. All nodes were stopped.
+            BrokerNotUpError: a node ended, or took longer than two minutes, both in the quick start and in
+                the usual one. All nodes were stopped.
         """
         url = url_of(self.password(), ports, _vhosts(definitions or {})[0]["name"])
         return self._start_nodes(server, self._nodes(server, ports, plugins, configuration, definitions), url)
@@ -175,11 +176,25 @@ class PrivateBroker:
         for node in nodes:
             node.write()
             _write_rabbitmqctl(node)
+        try:
+            return self._launch(server, nodes, url, NodeFiles.quick_environment)
+        except BrokerNotUpError:  # the quick start may not suit this release of RabbitMQ, or a plugin
+            return self._launch(server, nodes, url, NodeFiles.environment)
+
+    def _launch(
+        self,
+        server: Server,
+        nodes: Sequence[NodeFiles],
+        url: str,
+        environment_of: Callable[[NodeFiles], Mapping[str, str]],
+    ) -> Running:
+        """Start the processes of nodes whose files are written, and record them. Raises as `start`."""
         children = Children()
         with contextlib.ExitStack() as unless_recorded:  # without the record, nobody could stop them
             unless_recorded.callback(children.stop)
-            epmd = _spawn(children, nodes[0], nodes[0].epmd_command(), "epmd")
-            others = [_spawn(children, node, server.command("rabbitmq-server")) for node in nodes]
+            epmd = _spawn(children, nodes[0], nodes[0].epmd_command(), nodes[0].environment(), "epmd")
+            command = server.command("rabbitmq-server")
+            others = [_spawn(children, node, command, environment_of(node)) for node in nodes]
             _wait_until_up(children, nodes, others)
             pids = {
                 f"-home {server.inside(node.folder)} ": process.pid
@@ -300,10 +315,16 @@ def _write_rabbitmqctl(node: NodeFiles) -> None:
     file.chmod(0o700)
 
 
-def _spawn(children: Children, node: NodeFiles, command: list[str], output_name: str = "output") -> Child:
+def _spawn(
+    children: Children,
+    node: NodeFiles,
+    command: list[str],
+    environment: Mapping[str, str],
+    output_name: str = "output",
+) -> Child:
     try:
         return children.run(
-            node.name, command, output=node.folder / output_name, environment=node.environment(), folder="/"
+            node.name, command, output=node.folder / output_name, environment=environment, folder="/"
         )
     except ChildProcessError as error:
         raise BrokerNotUpError(str(error)) from error

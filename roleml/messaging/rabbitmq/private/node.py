@@ -23,6 +23,7 @@ PORTS = range(15_000, 32_000)
 OPEN_FILES = 65_536
 #: Makes Erlang read the certificate for each connection, so that a renewal needs no restart.
 _WITHOUT_CERTIFICATE_CACHE = "[{ssl, [{bypass_pem_cache, true}]}].\n"
+_QUICK_START = Path(__file__).with_name("quick_start.erl")
 
 
 @dataclass(frozen=True)
@@ -61,6 +62,7 @@ class NodeFiles:
             (self.folder / name).mkdir(parents=True, exist_ok=True)
         for name, text in {
             "environment.conf": "",
+            _QUICK_START.name: _QUICK_START.read_text(encoding="utf-8"),
             "advanced.config": _WITHOUT_CERTIFICATE_CACHE if self.certificates else "[].\n",
             "enabled_plugins": f"[{','.join(self.plugins)}].\n",
             "rabbitmq.conf": self.configuration(),
@@ -137,6 +139,15 @@ class NodeFiles:
             "RABBITMQ_PLUGINS_EXPAND_DIR": str(folder / "plugins"),
             "RABBITMQ_GENERATED_CONFIG_DIR": str(folder / "generated"),
         }
+
+    def quick_environment(self) -> dict[str, str]:
+        """Return the environment for a server that loads its libraries on demand, and never busy-waits."""
+        environment = self.environment()
+        # Only the flags of this variable come before the one that starts RabbitMQ. The variable is split at
+        # spaces, which the folder's path may have.
+        environment["ERL_AFLAGS"] += rf" -eval file:eval(os:getenv(\"HOME\")++\"/{_QUICK_START.name}\")"
+        environment["RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS"] = "+sbwt none +sbwtdcpu none +sbwtdio none"
+        return environment
 
     def epmd_command(self) -> list[str]:
         """Return the command for Erlang's port mapper in the foreground.
