@@ -58,7 +58,7 @@ test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also wit
 test-system: $(VENV)/.compiled broker browser bubblewrap node ## the tests that start brokers, programs or a browser
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "system and not long" $(ARGS)
 
-test-long: $(VENV)/.compiled broker browser bubblewrap node ## weekly, and before a release: the further rows of large matrices, and older releases (up to 20 minutes)
+test-long: $(VENV)/.compiled broker browser bubblewrap node ## weekly, and before a release: long scenarios, the further rows of large matrices, and older releases (up to half an hour)
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m long $(ARGS)
 
 # The linters run beside pytest. If one of the two fails, the other still runs. The output of the linters comes last, and

@@ -20,7 +20,7 @@ RECORD = Path(__file__).with_name("durations.json")
 #: the assumed duration of a file that is newer than the record
 UNKNOWN_S = 30.0
 #: The light files are the shortest ones that together take this share of the recorded time.
-LIGHT_SHARE = 0.2
+LIGHT_SHARE = 2 / 9
 
 
 def recorded_seconds() -> dict[str, float]:

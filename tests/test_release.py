@@ -111,6 +111,11 @@ def test_every_dependency_is_pinned() -> None:
     assert not missing, "run: make update"
 
 
+def test_every_command_has_a_row() -> None:
+    commands = {each.prog.removeprefix("roleml ") for each in parsers(parser())} - {"roleml", "broker"}
+    assert {command for command, _, _ in WITH_ONLY_THE_RUNTIME} == commands
+
+
 def try_every_command(python: Path, folder: Path) -> None:
     """Assert that each command works with only the runtime, or names the packages that it needs."""
     (folder / "study.yaml").write_text("federated: {data: digits, model: mlp}\n")
@@ -118,8 +123,6 @@ def try_every_command(python: Path, folder: Path) -> None:
     (folder / "device.yaml").write_text("data: {rows: rows.csv}\nwait_for_broker_s: 0\n")
     (folder / "definitions.json").write_text('{"vhosts": [{"name": "app"}]}')
     (folder / "rows.csv").write_text("a,b\n1,2\n")
-    commands = {each.prog.removeprefix("roleml ") for each in parsers(parser())} - {"roleml", "broker"}
-    assert {command for command, _, _ in WITH_ONLY_THE_RUNTIME} == commands
     with socket.socket() as closed:  # its port is taken, and refuses connections
         closed.bind(("127.0.0.1", 0))
         place = f"me:x@127.0.0.1:{closed.getsockname()[1]}"
@@ -177,6 +180,7 @@ def file_hashes(distribution: importlib.metadata.Distribution) -> set[str]:
     return {line for line in distribution.read_text("RECORD").splitlines() if line.startswith("roleml/")}
 
 
+@pytest.mark.long
 def test_a_release_works_with_only_the_runtime_and_trains_without_extras(tmp_path: Path) -> None:
     run("make", "release", f"BIN={Path(sys.executable).parent}", f"DIST={tmp_path}", folder=ROOT)
     (wheel,) = tmp_path.glob("*.whl")

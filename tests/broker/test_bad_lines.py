@@ -150,6 +150,7 @@ def test_each_message_passes_a_line_of_256_kilobits_well_within_the_timeout_of_t
     assert chunks.FAST_CHUNK_BYTES * 8 / 256e3 < 30
 
 
+@pytest.mark.long
 def test_steps_do_not_time_out_behind_a_payload_on_a_slow_line(
     far_url: str, line: Proxy, double_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

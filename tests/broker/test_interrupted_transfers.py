@@ -146,6 +146,7 @@ def test_a_slow_download_continues_after_its_first_outage(
     assert line.down.nbytes < 1.5 * len(MODEL)
 
 
+@pytest.mark.long
 def test_the_first_cut_of_a_narrow_line_does_not_repeat_the_download(
     line: Proxy, stores: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -375,6 +376,7 @@ def test_a_task_from_a_slow_line_survives_the_end_of_its_caller_and_then_of_its_
     assert connect("far", broker_url).inbox.next()[1] == MODEL[:500_000]
 
 
+@pytest.mark.long
 @pytest.mark.broker
 def test_on_a_cluster_whole_tasks_leave_a_breaking_line_to_the_body_that_they_wait_for(
     line: Proxy, actors: Actors, broker_url: str, far_url: str
@@ -389,6 +391,7 @@ def test_on_a_cluster_whole_tasks_leave_a_breaking_line_to_the_body_that_they_wa
     assert len(far.models) == len(models)
 
 
+@pytest.mark.long
 @pytest.mark.broker
 def test_missing_chunks_may_wait_long_behind_other_uploads_of_their_sender(
     line: Proxy, connect: Connect, broker_url: str, far_url: str, monkeypatch: pytest.MonkeyPatch

@@ -141,6 +141,7 @@ def test_users_have_the_permissions_they_are_given(node: Node) -> None:
     node.delete_user("eve")
 
 
+@pytest.mark.long
 def test_a_second_node_shares_nothing_and_stop_deletes_it(node: Node, broker_server: Server) -> None:
     with Node(broker_server) as other:
         assert {node.port, node.distribution_port}.isdisjoint({other.port, other.distribution_port})
@@ -185,9 +186,9 @@ input()
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", [STARTS_A_NODE, BEGINS_TO_START_ONE])
 @pytest.mark.cold_starts
-@pytest.mark.first_rows(1)
 def test_a_killed_session_leaves_no_process_and_no_folder(program: str) -> None:
     root = Path(__file__).parents[2]
     with subprocess.Popen(

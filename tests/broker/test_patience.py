@@ -41,6 +41,7 @@ def impatient(broker_server: Server) -> Iterator[Node]:
         yield node
 
 
+@pytest.mark.long
 def test_a_long_task_runs_once_and_a_frozen_actor_is_noticed_within_half_a_minute(
     impatient: Node, broker_url: str, tmp_path: Path
 ) -> None:

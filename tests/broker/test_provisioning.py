@@ -192,6 +192,7 @@ def test_running_actors_accept_a_changed_password(application: Application, node
         assert in_thread(asking.call, "echo", "who").result(2 * DEADLINE_S) == "alice/asking"
 
 
+@pytest.mark.long
 def test_an_application_of_roleml_new_runs_with_a_user_for_each_actor(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

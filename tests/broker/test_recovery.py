@@ -240,6 +240,7 @@ def test_a_task_cancelled_while_its_actor_was_offline_is_not_run_later(
     assert killed or not (tmp_path / "journal").exists()
 
 
+@pytest.mark.long
 def test_a_task_that_the_broker_could_not_store_is_sent_again(
     breakable_node: Node,
     breakable_url: str,
@@ -520,6 +521,7 @@ def test_calls_and_a_running_task_survive_a_restart_of_the_broker(
     assert work(caller, tmp_path / "again").result(deadline - time.monotonic()) == "done"
 
 
+@pytest.mark.long
 def test_a_service_request_that_was_lost_with_the_broker_fails(
     breakable_node: Node, breakable_url: str, request: pytest.FixtureRequest
 ) -> None:
@@ -554,6 +556,7 @@ def test_a_service_request_that_was_lost_with_the_broker_fails(
     assert callee.inbox.next()[0].id == "next"
 
 
+@pytest.mark.long
 def test_a_result_that_was_lost_with_the_broker_is_sent_again(
     breakable_node: Node, breakable_url: str, request: pytest.FixtureRequest
 ) -> None:

@@ -104,6 +104,7 @@ def status(url: str, management: list[str], capsys: pytest.CaptureFixture[str]) 
     return run
 
 
+@pytest.mark.long
 def test_a_killed_client_is_offline_within_ten_seconds_with_its_waiting_tasks(
     client: Program,
     actors: Actors,

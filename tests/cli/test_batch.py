@@ -216,6 +216,7 @@ def outside(broker_url: str) -> Iterator[Actor]:
         yield actor
 
 
+@pytest.mark.long
 def test_waiting_tasks_are_deleted_after_a_run_and_their_callers_get_an_error(
     folder: Path, broker_url: str, outside: Actor
 ) -> None:

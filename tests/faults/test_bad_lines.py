@@ -24,7 +24,7 @@ from tests.faults.counting_model import Model
 from tests.faults.proxy import Proxy
 from tests.tutorial import TUTORIAL, check_tutorial
 
-pytestmark = [pytest.mark.broker, pytest.mark.system]
+pytestmark = [pytest.mark.long, pytest.mark.broker, pytest.mark.system]
 
 LONG = bool(os.environ.get("ROLEML_FAULTS"))
 MODEL_BYTES = 2_000_000

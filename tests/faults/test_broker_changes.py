@@ -15,7 +15,7 @@ from tests.broker.provisioned import PASSWORD, provisioned
 from tests.hub.sites import network_run, write_tables
 from tests.hub.world import World, alone, study, weights_in, world_on, write
 
-pytestmark = [pytest.mark.broker, pytest.mark.system, pytest.mark.extra]  # signatures
+pytestmark = [pytest.mark.long, pytest.mark.broker, pytest.mark.system, pytest.mark.extra]  # signatures
 
 LONG = bool(os.environ.get("ROLEML_FAULTS"))
 SITES = ["north", "south"]

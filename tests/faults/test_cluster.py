@@ -13,7 +13,7 @@ from tests.broker.cluster import cluster, running_nodes
 from tests.broker.node import Node
 from tests.faults.soaking import Mischief, SoakWorld
 
-pytestmark = [pytest.mark.cold_starts, pytest.mark.one_try("reconnection")]
+pytestmark = [pytest.mark.long, pytest.mark.cold_starts, pytest.mark.one_try("reconnection")]
 
 
 def kill_each_in_turn(world: SoakWorld) -> float:

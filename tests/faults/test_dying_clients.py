@@ -23,7 +23,7 @@ from tests.broker.fixtures import fresh_vhost
 from tests.faults.resumable import give_small_model
 from tests.programs import Program
 
-pytestmark = [pytest.mark.broker, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.broker, pytest.mark.timeout(900)]
 
 LONG = bool(os.environ.get("ROLEML_FAULTS"))
 

@@ -94,6 +94,7 @@ def at_any_time(chance: random.Random) -> Callable[[Worker], None]:
 ENDS = pytest.mark.parametrize("ends_by", [signal.SIGKILL, signal.SIGTERM], ids=["SIGKILL", "SIGTERM"])
 
 
+@pytest.mark.long
 @ENDS
 def test_a_restart_of_a_client_at_any_time_keeps_the_weights_right(
     world: World, ends_by: signal.Signals

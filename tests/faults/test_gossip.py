@@ -21,7 +21,7 @@ from tests.faults.test_architectures import (
 )
 from tests.programs import Program
 
-pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.broker]
+pytestmark = [pytest.mark.long, pytest.mark.one_try("reconnection"), pytest.mark.broker]
 
 OBSERVER = RoleInstanceID("observer", "coordinator")
 

@@ -19,6 +19,7 @@ def violated_rules(history: History) -> set[str]:
     return {finding.rule for finding in check(history) if finding.is_violation}
 
 
+@pytest.mark.long
 @pytest.mark.cold_starts
 @pytest.mark.timeout(600)
 def test_short_histories_break_no_rule_unless_bugs_are_planted(breakable_node, tmp_path: Path) -> None:

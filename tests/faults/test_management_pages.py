@@ -358,6 +358,7 @@ def test_tasks_on_a_slow_line_do_not_count_as_lost(operator, app, monkeypatch):
             wait_until(lambda: answers)
 
 
+@pytest.mark.long
 def test_a_reply_on_a_slow_line_is_awaited_although_the_broker_returns_nothing(operator, app, monkeypatch):
     class Store(rml.Role):
         @rml.Service(expand=True)

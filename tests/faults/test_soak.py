@@ -25,6 +25,7 @@ pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.cold_starts]
 SHORT = [each for each in ROUNDS if each.strike in (VISIT, CLOSED)]
 
 
+@pytest.mark.long
 @pytest.mark.broker
 def test_every_call_has_one_outcome_and_nothing_is_left_on_the_broker(
     breakable_node: Node, tmp_path: Path

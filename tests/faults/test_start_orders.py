@@ -13,7 +13,12 @@ from tests.broker.provisioned import provisioned
 from tests.programs import Program
 from tests.start_orders import APPLICATIONS, EVERY_ORDER
 
-pytestmark = [pytest.mark.one_try("the order of starting"), pytest.mark.broker, pytest.mark.system]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.one_try("the order of starting"),
+    pytest.mark.broker,
+    pytest.mark.system,
+]
 
 LONG = bool(os.environ.get("ROLEML_FAULTS"))
 BACKWARDS = [(name, ",".join(each.orders[-1])) for name, each in APPLICATIONS.items()]

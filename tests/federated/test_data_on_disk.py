@@ -214,6 +214,7 @@ def test_a_script_with_a_main_guard_spawns_its_workers(tmp_path):
     assert worker != parent
 
 
+@pytest.mark.long
 def test_many_clients_have_few_workers_at_a_time():
     before = children()
     counts = []

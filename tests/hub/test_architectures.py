@@ -117,6 +117,7 @@ def test_aggregators_get_the_devices_with_their_label_and_the_others_say_why_the
     assert run.result["clients.test_accuracy"] > 0.9
 
 
+@pytest.mark.long
 def test_a_run_that_waits_for_no_lost_site_starts_without_one(world: World) -> None:
     run = study(wait_for_lost=False, deadline_s=60)
     run["fleet"] |= {"wait_s": 3600, "at_least": 2}

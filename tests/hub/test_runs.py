@@ -12,7 +12,12 @@ from tests.faults.proxy import Proxy
 from tests.hub.scenario import CUT, DEVICES, five_runs
 from tests.hub.world import world_on
 
-pytestmark = [pytest.mark.cold_starts, pytest.mark.one_try("reconnection"), pytest.mark.extra]  # signatures
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.cold_starts,
+    pytest.mark.one_try("reconnection"),
+    pytest.mark.extra,
+]  # signatures
 
 
 @pytest.mark.timeout(900)  # thirty processes start, on a machine that other tests share

@@ -157,6 +157,7 @@ class Study(ExitStack):
         return {each.parent.name: len(SiteRecord(each).runs()) for each in self.folder.glob("*/roleml-*")}
 
 
+@pytest.mark.long
 @pytest.mark.broker
 @pytest.mark.timeout(600)
 def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of, monkeypatch):

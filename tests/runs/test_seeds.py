@@ -75,6 +75,7 @@ def test_dropout_and_shuffling_follow_the_seed_also_after_a_resume(dropout: str)
     assert weights(dropout) == weights(dropout, *resume) != weights(dropout, "--seed=1")
 
 
+@pytest.mark.long
 @pytest.mark.extra
 @pytest.mark.slow
 @pytest.mark.broker

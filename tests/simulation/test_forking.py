@@ -151,6 +151,7 @@ for workers, may_fork in [(1, "1"), (2, "1"), (3, "1"), (2, "0")]:
 """
 
 
+@pytest.mark.long
 @pytest.mark.extra
 def test_forks_after_earlier_runs_and_new_interpreters_give_the_same_weights(tmp_path: Path) -> None:
     digest, *others = output_of(TRAINING, tmp_path)

@@ -147,6 +147,7 @@ def test_a_dead_worker_ends_the_run(start: Start, double_url: str, tmp_path: Pat
         run(experiment, broker=double_url)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_checkpoints_outlast_lost_workers_and_resume_with_any_number_of_them(
     start: Start, double_url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture

@@ -219,6 +219,7 @@ def test_a_wait_in_backward_is_refused():
         metrics("waits_in_backward")
 
 
+@pytest.mark.long
 @pytest.mark.cold_starts
 def test_a_process_that_is_blocked_in_compiled_code_does_not_survive_sigterm():
     with pytest.raises(WorkerEndedError, match="exit code 143"):
