@@ -271,6 +271,7 @@ def test_rotated_logs_are_ordered_by_their_times_and_old_ones_are_not_read():
         write(f"logs/{name}.csv", lines)
     write("logs/just-opened.csv", [])
     Path("logs/without-header.csv").touch()
+    write("logs/header-without-end.csv", [], HEADER.strip())
     assert sorted(loads("logs", latest=2000, by=False)) == list(range(7000, 9000))
     write("logs/torn-header.csv", [], "time,he")
     assert sorted(loads("logs", latest=2000, by=False, **SKIP)) == list(range(7000, 9000))

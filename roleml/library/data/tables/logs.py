@@ -16,12 +16,7 @@ import numpy as np
 from roleml.library.data.common.options import ReadOptions, listed
 from roleml.library.data.common.reader_tools import Array, Piece
 from roleml.library.data.common.strings import key_of
-from roleml.library.data.tables.bad_lines import (
-    ScannedRows,
-    good_rows,
-    scan_rows,
-    select_rows,
-)
+from roleml.library.data.tables.bad_lines import ScannedRows, good_rows, scan_rows, select_rows
 from roleml.library.data.tables.file_ends import Tail
 from roleml.library.data.tables.formats import as_cell, is_text_file, is_text_log
 from roleml.library.data.tables.grid import Grid, Selection
@@ -34,7 +29,9 @@ from roleml.library.data.tables.text_file import BAD_LINE_SHARE, open_bytes
 MIN_LINES_READ = 1000
 #: the first and the last rows of a file whose times place it in its log
 _ROWS_AT_EACH_END = 21
+#: the rows at the start of a log that show which labels it has always had
 _FIRST_ROWS = 100
+#: A file that has no line end within so many bytes is more than an unfinished header.
 _MOST_HEADER_BYTES = 4096
 #: A clock that was never set shows a day before this one, in 1980.
 _FIRST_REAL_DAY = 3652
@@ -51,7 +48,7 @@ def open_grids(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
     grids = _open_written(
         [piece for piece, empty in zip(pieces, is_empty, strict=True) if not empty], options
     )
-    for at in np.flatnonzero(is_empty):
+    for at in np.flatnonzero(is_empty).tolist():
         grids.insert(at, _without_rows(pieces[at], grids[-1]))
     return grids
 
@@ -60,10 +57,16 @@ def _is_just_opened(piece: Piece, options: ReadOptions) -> bool:
     """Return True for a text file as a rotation leaves it: empty, or with only a line that is skipped."""
     if not is_text_log(piece.content):
         return False
+    lone_line = _unfinished_first_line(piece)
+    return lone_line == b"" or (lone_line is not None and options.skips_bad_lines)
+
+
+def _unfinished_first_line(piece: Piece) -> bytes | None:
+    """Return the content of a file that has no line end yet, or None for any other file."""
     with open_bytes(piece.content) as file:
         start = file.read(_MOST_HEADER_BYTES)
     is_unfinished = len(start) < _MOST_HEADER_BYTES and b"\n" not in start and b"\r" not in start
-    return not start or (is_unfinished and options.skips_bad_lines)
+    return start if is_unfinished else None
 
 
 def _open_written(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
@@ -104,7 +107,9 @@ def _ends_of_logs(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid] |
 
 def _open_both_ends(piece: Piece, options: ReadOptions) -> Grid:
     """Open the first and the last rows of a file. They may not be needed, so a torn line is not an error."""
-    return permitted_grid(piece, replace(options, bad_lines="skip"), Tail(_ROWS_AT_EACH_END, with_head=True))
+    if _unfinished_first_line(piece) is None:
+        options = replace(options, bad_lines="skip")
+    return permitted_grid(piece, options, Tail(_ROWS_AT_EACH_END, with_head=True))
 
 
 def _group_into_logs(
