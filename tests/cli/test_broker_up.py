@@ -124,6 +124,7 @@ def test_a_broker_starts_as_usual_if_its_quick_start_fails(
     monkeypatch.setattr(node, "_QUICK_START", failing)
     running = PrivateBroker(broker.folder).start(broker_server, free_ports(1))
     assert (broker.folder / "node1/tried").exists()
+    assert (broker.folder / "node1/quick-start-output").exists() == ("halt" in script)
     with channel_to(running.url) as channel:
         assert channel.queue_declare("new", durable=True).method.queue == "new"
 

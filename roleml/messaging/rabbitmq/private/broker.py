@@ -56,6 +56,10 @@ class BrokerNotUpError(RoleMLError):
     code = "RML-L004"
 
 
+class _NodeEndedError(BrokerNotUpError):
+    """A node has ended by itself, so a second start cannot interrupt its recovery."""
+
+
 @dataclass(frozen=True)
 class Running:
     """A running broker, as recorded in its file ``broker.json``."""
@@ -157,7 +161,7 @@ class PrivateBroker:
         the administrator.
 
         Raises:
-            BrokerNotUpError: a node ended, or took longer than two minutes, both in the quick start and in
+            BrokerNotUpError: a node took longer than two minutes, or ended both in the quick start and in
                 the usual one. All nodes were stopped.
         """
         url = url_of(self.password(), ports, _vhosts(definitions or {})[0]["name"])
@@ -178,7 +182,9 @@ class PrivateBroker:
             _write_rabbitmqctl(node)
         try:
             return self._launch(server, nodes, url, NodeFiles.quick_environment)
-        except BrokerNotUpError:  # the quick start may not suit this release of RabbitMQ, or a plugin
+        except _NodeEndedError:  # the quick start may not suit this release of RabbitMQ, or a plugin
+            for node in nodes:
+                (node.folder / "output").replace(node.folder / "quick-start-output")
             return self._launch(server, nodes, url, NodeFiles.environment)
 
     def _launch(
@@ -336,7 +342,7 @@ def _wait_until_up(children: Children, nodes: Sequence[NodeFiles], processes: Se
     def all_up() -> bool:
         for node, process in zip(nodes, processes, strict=True):
             if (code := process.exit_code) is not None:
-                raise BrokerNotUpError(f"{node.name} ended with {code} while starting\n{_why(node)}")
+                raise _NodeEndedError(f"{node.name} ended with {code} while starting\n{_why(node)}")
         starting[:] = [
             node for node in starting if not speaks_amqp(node.ports.amqp, tls=bool(node.certificates))
         ]
