@@ -50,7 +50,7 @@ def _count_expired_wait() -> None:
 
 
 def _have_too_many_expired() -> bool:
-    return _tally is not None and _tally.stat().st_size >= MOST_EXPIRED
+    return _tally is not None and _tally.exists() and _tally.stat().st_size >= MOST_EXPIRED
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -72,7 +72,8 @@ def pytest_configure_node(node: Any) -> None:
 @pytest.hookimpl(tryfirst=True)  # the hooks after the one that returns a report are not called
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> None:
     """Count the other waits in the folder `hub`, as for a future, by the time until their test fails."""
-    has_other_error = call.excinfo is not None and not call.excinfo.errisinstance(WaitExpiredError)
+    uncounted = (WaitExpiredError, pytest.skip.Exception, pytest.xfail.Exception)
+    has_other_error = call.excinfo is not None and not call.excinfo.errisinstance(uncounted)
     if has_other_error and call.duration >= DEADLINE_S and "hub" in item.nodeid.partition("::")[0].split("/"):
         _count_expired_wait()
 

@@ -35,6 +35,7 @@ NOT_RUN = {
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
     "needs the reader's broker with TLS": r": roleml hub init .*@broker\.example",
+    # only in `make test-long`
     "is run by test_upkeep.py": r"^hub\.md: roleml (broker up --host|hub init \w+ --sites \S+ --users \w+$)",
     "is run by test_readme.py": r"^README\.md: make demo",
     "is run by test_examples.py": r"^examples\.md: python examples/tutorial/fedavg\.py$",

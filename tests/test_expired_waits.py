@@ -39,7 +39,7 @@ def test_{name}(hub, number):
 """
 ENDLESS = """
 def test_endless(hub):
-    world.DEADLINE_S = float("inf")
+    world.DEADLINE_S = 120
     hub.until(lambda: False)
 """
 #: Every failure takes as long as a whole wait.

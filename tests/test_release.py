@@ -9,6 +9,7 @@ import shlex
 import socket
 import subprocess
 import sys
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -180,10 +181,22 @@ def file_hashes(distribution: importlib.metadata.Distribution) -> set[str]:
     return {line for line in distribution.read_text("RECORD").splitlines() if line.startswith("roleml/")}
 
 
+def build_release(folder: Path) -> Path:
+    """Build the last commit into the folder, and return the wheel."""
+    run("make", "release", f"BIN={Path(sys.executable).parent}", f"DIST={folder}", folder=ROOT)
+    (wheel,) = folder.glob("*.whl")
+    return wheel
+
+
+def test_the_wheel_has_every_file_of_the_package(tmp_path: Path) -> None:
+    committed = run("git", "ls-tree", "-r", "--name-only", "HEAD", "roleml", folder=ROOT).splitlines()
+    with zipfile.ZipFile(build_release(tmp_path)) as wheel:
+        assert {name for name in wheel.namelist() if name.startswith("roleml/")} == set(committed)
+
+
 @pytest.mark.long
 def test_a_release_works_with_only_the_runtime_and_trains_without_extras(tmp_path: Path) -> None:
-    run("make", "release", f"BIN={Path(sys.executable).parent}", f"DIST={tmp_path}", folder=ROOT)
-    (wheel,) = tmp_path.glob("*.whl")
+    wheel = build_release(tmp_path)
     (source,) = tmp_path.glob("*.tar.gz")
     commit = run("git", "rev-parse", "--short", "HEAD", folder=ROOT).strip()
     version = wheel.name.split("-")[1]

@@ -24,7 +24,7 @@ from tests.faults.counting_model import Model
 from tests.faults.proxy import Proxy
 from tests.tutorial import TUTORIAL, check_tutorial
 
-pytestmark = [pytest.mark.long, pytest.mark.broker, pytest.mark.system]
+pytestmark = [pytest.mark.broker, pytest.mark.system]
 
 LONG = bool(os.environ.get("ROLEML_FAULTS"))
 MODEL_BYTES = 2_000_000
@@ -49,6 +49,7 @@ def plain(broker_server, tmp_path_factory):
         yield consortium
 
 
+@pytest.mark.long
 def test_the_sites_of_a_hierarchy_download_each_model_once(plain):
     hierarchy = {"type": "hierarchy", "options": {"aggregators": [2, 1]}}
     run = plain.train(MODEL_BYTES, rounds=3, architecture=hierarchy)
@@ -82,6 +83,7 @@ def test_compression_both_ways_leaves_a_tenth_of_the_bytes_which_a_simulation_pr
     np.testing.assert_array_equal(weights_of(run), weights_of(simulated))
 
 
+@pytest.mark.long
 def test_a_run_with_a_deadline_ends_before_a_slow_site_has_its_first_model(plain, monkeypatch):
     north = plain.lines["north"]
     monkeypatch.setattr(north.down, "bytes_per_s", SLOW_BYTES_PER_S)

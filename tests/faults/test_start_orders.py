@@ -1,4 +1,4 @@
-"""Applications as processes on RabbitMQ: a sample of the orders of starting, or all in `make faults`."""
+"""Applications as processes on RabbitMQ: some start orders in `make test-long`, all in `make faults`."""
 
 from __future__ import annotations
 

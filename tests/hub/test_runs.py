@@ -16,8 +16,8 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.cold_starts,
     pytest.mark.one_try("reconnection"),
-    pytest.mark.extra,
-]  # signatures
+    pytest.mark.extra,  # signatures
+]
 
 
 @pytest.mark.timeout(900)  # thirty processes start, on a machine that other tests share

@@ -316,7 +316,6 @@ def test_the_rules_for_columns_hold_in_an_open_run(world):
     assert "the column 'patient_id' looks like an identifier, so runs can only use it" in world.log("north")
 
 
-@pytest.mark.long
 def test_killed_processes_continue_from_their_checkpoints(world):
     configure(world, "north")
     file = study(world.folder / "public", "killed", 1, devices="north")

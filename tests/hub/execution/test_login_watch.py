@@ -28,6 +28,7 @@ def test_a_refusal_without_a_connection_informs_the_owner_and_pauses_no_run(
 
     watch.is_connected = False
     wait_until(lambda: "north takes no part in runs" in warning())
+    assert "Write the current 'password'" in warning()
     assert not watch.refusal_while_away, "the broker may just be restored"
     monkeypatch.setattr(login_watch, "RESTORING_S", 0.0)
     assert (watch.refusal, bool(watch.refusal_while_away)) == ("", True)

@@ -245,6 +245,27 @@ def test_scores_of_a_site_whose_data_have_changed_get_a_caveat(
     assert all("the data of south changed" in str(each) for each in caveats)
 
 
+@pytest.mark.parametrize("has_reconnected", [False, True])
+def test_a_server_that_fails_after_an_outage_starts_again(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, has_reconnected: bool
+) -> None:
+    networks = []
+
+    class Network(process.Network):
+        def __init__(self, *args: Any, **options: Any) -> None:
+            super().__init__(*args, **options)
+            networks.append(self)
+
+    def lose_a_call(*_: Any) -> None:
+        networks[0].has_reconnected = has_reconnected
+        raise RuntimeError("a call was lost")
+
+    monkeypatch.setattr(process, "Network", Network)
+    machine.parts.conduct.side_effect = lose_a_call
+    failed = call(1, state="failed", error="RuntimeError: a call was lost")
+    assert machine.run("hub") == (call(process.NO_BROKER) if has_reconnected else failed)
+
+
 def test_a_server_that_cannot_write_its_model_has_failed(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
