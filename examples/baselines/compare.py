@@ -7,16 +7,21 @@ from __future__ import annotations
 
 import argparse
 import csv
+import glob
 import hashlib
 import importlib
 import json
 import math
+import os
 import pkgutil
 import re
 import statistics
+import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import redirect_stdout
 from dataclasses import dataclass, field
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -39,6 +44,8 @@ COLUMNS = {
 }
 #: options that only make a run faster. They hide its work from this process.
 FOR_SPEED = ("workers", "stack")
+#: options that may name files which a run reads
+INPUTS = ("data", "test", "validation", "schema", "division", "start_from")
 #: the files with the options of all runs, and with the scores of one finished run
 SETTINGS, SCORES = "settings.json", "scores.json"
 AT_END = "†"
@@ -128,6 +135,18 @@ class Study:
     #: the value of `--decay`
     decay: Any = None
 
+    @cached_property
+    def digest_of_data(self) -> str:
+        """A digest of the names and contents of the files that the options `INPUTS` name."""
+        digest = hashlib.sha256()
+        for file in files_named([self.options.get(name) for name in INPUTS]):
+            if not file.resolve().is_relative_to(self.folder.resolve()):
+                digest.update(os.fsencode(file))
+                with file.open("rb") as opened:
+                    while block := opened.read(1 << 20):
+                        digest.update(block)
+        return digest.hexdigest()
+
     def open_folder(self) -> None:
         """Begin a comparison, or continue one. Raises FileExistsError if the folder has anything else."""
         options = {name: value for name, value in self.options.items() if name not in FOR_SPEED}
@@ -168,7 +187,7 @@ class Study:
         for title, (metric, factor) in COLUMNS.items():
             # a run can lack a score: secure aggregation hides the worst client, for example
             found = [factor * scores[metric] for scores in done if metric in scores]
-            is_uncounted = metric == "operations" and not any(found)  # a model without torch's layers
+            is_uncounted = metric == "operations" and not any(found)  # see `WorkCounter.operations`
             if found and not is_uncounted and (method.has_shared_model or metric != "test_accuracy"):
                 values[title] = (statistics.mean(found), statistics.stdev(found) if found[1:] else 0.0)
         return Row(method.name, trial, values)
@@ -188,17 +207,21 @@ class Study:
         output = self.folder / "runs" / re.sub(r"[^\w.+]", "-", name.replace(", ", "_"))
         code = digest_of_code(method.type, self.options.get("model"))
         key = {"method": method.type, "trial": repr(trial), "code": code}
+        key |= {"data": self.digest_of_data, "RoleML version": roleml_version()}
         if (output / SCORES).exists():
             stored = json.loads((output / SCORES).read_text(encoding="utf-8"))
-            if stored["key"] == key:
+            changed = [part for part in key if stored["key"].get(part) != key[part]]
+            if not changed:
                 return stored["scores"]
+            print(f"{name}: runs again, with other {' and '.join(changed)}", file=sys.stderr)
         options = {**self.options, **method.options(trial), "seed": seed, "metric": "clients.accuracy"}
         options["validate_every"] = options["rounds"]
         options["lr"] = with_decay(trial["lr"], self.decay)
         if must_count:
             options = {name: value for name, value in options.items() if name not in FOR_SPEED}
         try:
-            scores = run_and_count(method, {**options, "output": output})
+            with redirect_stdout(sys.stderr):  # RoleML logs to stdout, which is for the table
+                scores = run_and_count(method, {**options, "output": output})
         except (rml.HandlerError, rml.ConfigError) as error:
             if isinstance(error, rml.ConfigError) and not output.parent.exists():
                 raise
@@ -264,6 +287,25 @@ def digest_of_code(*names: Any) -> str:
         if file and module.partition(".")[0] not in ("roleml", "torch"):
             digest.update(Path(file).read_bytes())
     return digest.hexdigest()
+
+
+@cache
+def roleml_version() -> str:
+    """Return the version without its commit, which also changes when you commit your own method."""
+    printed = subprocess.check_output([sys.executable, "-m", "roleml", "--version"], encoding="utf-8")
+    return printed.strip().partition("+")[0]
+
+
+def files_named(value: Any) -> Iterator[Path]:
+    """Yield the files of all paths and patterns in an option's value, except a folder's hidden ones."""
+    if isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from files_named(each)
+    elif isinstance(value, str):
+        pattern = os.path.expanduser(value)
+        for path in [pattern] if os.path.exists(pattern) else sorted(glob.glob(pattern, recursive=True)):
+            inside = sorted(glob.glob(os.path.join(glob.escape(path), "**"), recursive=True))
+            yield from filter(Path.is_file, map(Path, [path, *inside]))
 
 
 def class_named(dotted_name: str) -> Any:

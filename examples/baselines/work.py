@@ -17,6 +17,11 @@ from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.scoring.single_pass import ScoredTest
 
 LAYERS = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d)
+#: layers with weights whose work is negligible: a look-up, or a few operations for each output
+CHEAP_LAYERS = (
+    *(nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.GroupNorm, nn.LayerNorm),
+    *(nn.InstanceNorm1d, nn.InstanceNorm2d, nn.InstanceNorm3d, nn.Embedding, nn.PReLU),
+)
 #: the methods whose operations do not count: all tests, and the trial of a new model
 UNCOUNTED = [(ScoredTest, "run"), (ModuleModel, "build_model")]
 
@@ -29,6 +34,7 @@ class WorkCounter:
 
     def __init__(self) -> None:
         self._caller = threading.current_thread()
+        self._has_unknown_layer = False
         self._of_rounds: list[int] = []
         self._of_personal_models: dict[Any, list[int]] = {}
         #: the list that gets the operations of the running code
@@ -36,6 +42,9 @@ class WorkCounter:
 
     @property
     def operations(self) -> int:
+        """The count, or 0 if it is unknown: another kind of layer with weights has run, such as an LSTM."""
+        if self._has_unknown_layer:
+            return 0
         return sum(self._of_rounds) + sum(map(sum, self._of_personal_models.values()))
 
     @contextmanager
@@ -70,9 +79,19 @@ class WorkCounter:
         return mock.patch.object(cls, name, diverted)
 
     def _count(self, layer: nn.Module, inputs: Any, outputs: Any) -> None:
-        if not isinstance(layer, LAYERS) or threading.current_thread() is self._caller:
+        if threading.current_thread() is self._caller:
             return  # the caller's thread only tries the model, before and after the run
+        if not isinstance(layer, LAYERS):
+            if _has_own_weights(layer) and not isinstance(layer, CHEAP_LAYERS):
+                self._has_unknown_layer = True
+            return
         passes = 1
         if outputs.requires_grad:  # the gradients of the weights and of the inputs cost a pass each
             passes += layer.weight.requires_grad + any(each.requires_grad for each in inputs)
         self._counts.get().append(2 * passes * outputs.numel() * layer.weight.shape[1:].numel())
+
+
+def _has_own_weights(layer: nn.Module) -> bool:
+    """Return True if a module has weights that do not belong to one of its inner layers."""
+    lists = [each for each in layer.children() if isinstance(each, nn.ParameterList | nn.ParameterDict)]
+    return bool(lists or list(layer.parameters(recurse=False)))

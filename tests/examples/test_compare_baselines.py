@@ -268,3 +268,53 @@ def test_the_network_for_cifar_gets_its_classes_from_the_data() -> None:
     images = np.random.default_rng(0).random((30, 3, 32, 32), dtype=np.float32)
     run = federated.train(CNN, (images, np.arange(30) % 3), clients=2, rounds=1, model_args={"hidden": 8})
     assert run.model(torch.zeros(1, 3, 32, 32)).shape == (1, 3)
+
+
+@pytest.mark.parametrize("data", ["rows/a.csv", "rows"])
+def test_other_data_or_another_version_repeat_the_runs(data: str, done: Any, monkeypatch: Any) -> None:
+    def count_runs(period: int) -> int:
+        rows = "".join(f"{row % 7},{'ab'[row % period == 0]}\n" for row in range(90))
+        Path("rows/a.csv").write_text(f"x,y\n{rows}", encoding="utf-8")
+        done.clear()
+        table = ["--set", f"data={data}", "--set", "target=y", "--set", "alpha=null"]
+        one_client = ["--set", "clients=1", "--set", "per_round=1"]
+        assert compare.main(["--only", "FedAvg", *ONE_RATE, *SMALL, *table, *one_client]) == 0
+        return len(done)
+
+    Path("rows").mkdir()
+    assert [count_runs(2), count_runs(2), count_runs(3)] == [1, 0, 1]
+    monkeypatch.setattr(compare, "roleml_version", lambda: "roleml 9.0.0")
+    assert count_runs(3) == 1
+
+
+RECURRENT = """
+from torch import nn
+
+class Net(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.body = nn.LSTM(8, 4, batch_first=True)
+        self.head = nn.Linear(4, 10)
+
+    def forward(self, x):
+        return self.head(self.body(x.reshape(-1, 8, 8))[0][:, -1])
+"""
+
+
+def test_the_work_is_empty_if_a_layer_with_weights_is_not_counted() -> None:
+    Path("recurrent.py").write_text(RECURRENT, encoding="utf-8")
+    assert compare.main(["--only", "FedAvg", *ONE_RATE, *SMALL, "--set", "model=recurrent.Net"]) == 0
+    assert ("FedAvg", WORK) not in read_table()
+
+
+def test_only_the_table_is_on_standard_output(capsys: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def noisy(**options: Any) -> Any:
+        sys.stdout.write("a logged warning\n")
+        return train(**options)
+
+    train = federated.train
+    monkeypatch.setattr(federated, "train", noisy)
+    assert compare.main(["--only", "FedAvg", *ONE_RATE, *SMALL]) == 0
+    printed = capsys.readouterr()
+    assert printed.out == Path("comparison/comparison.md").read_text(encoding="utf-8")
+    assert "a logged warning" in printed.err
