@@ -21,10 +21,11 @@ AVERAGING = """
 from roleml.federated import Algorithm
 
 class LatestAverage(Algorithm):
-    def __init__(self, window=1):
+    def __init__(self, window=1, latest=1, other=1):
         self.window = window
 """
 ALGORITHM = {"type": "latest_average.LatestAverage", "options": {"window": 1}}
+WITHOUT_WINDOW = {"type": ALGORITHM["type"], "options": {"other": 2}}
 NEW_OPTIONS = sorted(TRAINING.fields.keys() - _OWNERS_OF_SHORT_NAMES)
 
 
@@ -70,12 +71,24 @@ def test_the_name_of_a_column_is_not_a_setting() -> None:
 
 
 def test_an_unset_argument_does_not_contest_an_option_that_is_set() -> None:
-    assert options_of({"algorithm": {"type": ALGORITHM["type"]}, "window": 12}, {"window": 24}) == {
-        "window": 24
-    }
+    assert options_of({"algorithm": WITHOUT_WINDOW, "window": 12}, {"window": 24}) == {"window": 24}
 
 
-@pytest.mark.parametrize("algorithm", [ALGORITHM, {"type": ALGORITHM["type"]}])
+def test_an_unset_argument_gets_a_name_only_in_a_run_that_the_earlier_release_accepted() -> None:
+    section = {"algorithm": WITHOUT_WINDOW}
+    assert options_of({**section, "horizon": 2}, {"window": 4}) == {"window": 4}
+    assert options_of(section, {"window": 4, "horizon": 2}) == {"window": 4, "horizon": 2}
+    assert "latest" not in options_of({**section, "horizon": 2}, {"latest": 4})
+    assert options_of({**section, "resample": "1h"}, {"latest": 4}) == {"latest": 4}
+
+
+@pytest.mark.parametrize("option", ["algorithm", "architecture", "lr", "epochs", "optimizer"])
+def test_an_unset_argument_that_no_release_found_gets_no_name(option: str) -> None:
+    spec = {"type": ALGORITHM["type"]} if option == "algorithm" else WITHOUT_WINDOW
+    assert options_of({option: spec}, {"window": 4}) == {"window": 4}
+
+
+@pytest.mark.parametrize("algorithm", [ALGORITHM, WITHOUT_WINDOW])
 def test_window_sets_the_argument_of_the_users_algorithm(algorithm: Any) -> None:
     experiment = Experiment.load(write(algorithm=algorithm)).changed(settings={"window": 3})
     assert windows_in(experiment.config) == {"algorithm": 3}

@@ -27,6 +27,14 @@ _OWNERS_OF_SHORT_NAMES = frozenset(
     validation wait_for_lost workers
     """.split()
 )
+#: the options that 1.2.0 has added
+_OPTIONS_OF_1_2 = frozenset(
+    """
+    anomalies anomaly_quantile channel_axis horizon reconstruct reread_streams series stride valid window
+    """.split()
+)
+#: the options whose class the generated roles do not name as `type`, so that no release found its arguments
+_WITH_HIDDEN_ARGUMENTS = ("architecture", "epochs", "lr", "optimizer")
 #: the options whose keys come from the data, such as the names of columns, and are not settings
 _KEYED_BY_DATA = ("types", "rename", "valid", "missing", "ranges", "bins", "schema", "division")
 
@@ -63,9 +71,14 @@ def separate_options(
             options[option] = remaining.pop(name)
     for name in settings:
         set_inner_key(name, name)
-    for name in contested:
+
+    def user_keys(name: str) -> list[str]:
         changed = {**config, form.name: {**config[form.name], **options}}
-        paths = _user_keys_called(name, changed, [other for other in settings if other != name], sources)
+        return _user_keys_called(name, changed, [other for other in settings if other != name], sources)
+
+    # The names that can only be options come first, since they may decide the meaning of the others.
+    for name in sorted(contested, key=lambda name: bool(user_keys(name))):
+        paths = user_keys(name)
         if not paths:
             options[name] = remaining.pop(name)
         elif len(paths) == 1:
@@ -78,16 +91,19 @@ def _user_keys_called(
 ) -> list[str]:
     """Return the dotted paths of the user's keys that take precedence over the option `name`.
 
-    If the file has neither, these are the arguments of the classes that it names. A key that one of the
-    `other_names` in `--set` changes does not count. Raises SettingError if the option and a key are both set.
+    If the file has neither, these are the unset arguments that the last release without the option found.
+    A key that one of the `other_names` in `--set` changes does not count.
+
+    Raises:
+        SettingError: the option and a key are both set.
     """
     section_name = form_of(config).name
     keys = _settable_keys(config)
     namesakes = [key for key in keys if key.names[-1] == name and key.names != (section_name, name)]
     has_option = config[section_name].get(name) is not None
-    if not (namesakes or has_option):
+    if not namesakes and _predates_option(config, name):
         with importing_from(sources):
-            namesakes = list(unset_arguments(name, keys))
+            namesakes = list(unset_arguments(name, [key for key in keys if _shows_arguments(key)]))
     paths = [
         ".".join(key.names).removeprefix(f"{section_name}.")
         for key in namesakes
@@ -97,6 +113,19 @@ def _user_keys_called(
         choices = " or ".join(map(repr, [f"{section_name}.{name}", *paths]))
         raise SettingError(f"{name!r} is ambiguous; write {choices}")
     return paths
+
+
+def _predates_option(config: Mapping[str, Any], name: str) -> bool:
+    """Return True if the last release without the option `name` had all options of a configuration."""
+    known = _OWNERS_OF_SHORT_NAMES if name in _OPTIONS_OF_1_2 else _OWNERS_OF_SHORT_NAMES | _OPTIONS_OF_1_2
+    return known.issuperset(config[form_of(config).name])
+
+
+def _shows_arguments(key: Setting) -> bool:
+    """Return False if the releases could not set an omitted argument of the class that a key names."""
+    if key.names == ("federated", "algorithm"):  # without options, the generated roles have only its name
+        return isinstance(key.value, Mapping) and bool(key.value.get("options"))
+    return key.names[:2] not in [("federated", option) for option in _WITH_HIDDEN_ARGUMENTS]
 
 
 def _settable_keys(config: Mapping[str, Any]) -> list[Setting]:
