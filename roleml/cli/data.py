@@ -43,6 +43,7 @@ def register(commands: Any) -> None:
     )
     add("--json", action="store_true", help="print the classes, columns and scales, for the option 'schema'")
     parser.set_defaults(run=run)
+    parser.reads_tables = True
     parser.later = lambda own: add_flags(own.add_argument_group("the data"), _options())
 
 

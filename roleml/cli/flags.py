@@ -72,7 +72,11 @@ def _list(item: Callable[[str], Any], text: str) -> Any:
 def _validation(text: str) -> Any:
     """Read a validation set. Reject the ranges of the option `valid`: `--valid` stands for this flag."""
     value = _value(text)
-    if isinstance(value, dict) and (not value or any(map(_is_range, value.values()))):
+    if isinstance(value, dict):
+        has_ranges = not value or any(map(_is_range, value.values()))
+    else:  # a mapping without its braces
+        has_ranges = bool(re.fullmatch(r".+[:=]\s*(\[.*,.*\]|\{.*:.*\})", text)) and not os.path.exists(text)
+    if has_ranges:
         raise argparse.ArgumentTypeError(
             f"{text} is not a validation set, and --valid is short for --validation; for the valid ranges of "
             f"columns, write {_OTHER_FLAGS['valid']}"
@@ -82,8 +86,15 @@ def _validation(text: str) -> Any:
 
 def _is_range(value: Any) -> bool:
     """Return True if a value may be meant as `[LOW, HIGH]`: it is neither a path nor a column of a table."""
+    if isinstance(value, dict):  # such as {min: 0, max: 500}
+        value = list(value.values())
     ends = value if isinstance(value, list) else [value]
-    return len(ends) <= 2 and any(isinstance(end, int | float | None) for end in ends)
+    return len(ends) <= 2 and any(map(_is_bound, ends))
+
+
+def _is_bound(value: Any) -> bool:
+    """Return True for a number, or an open end of a range. YAML reads `inf` as a string."""
+    return isinstance(value, int | float | None) or str(value).lower().lstrip("+-") in ("inf", "infinity")
 
 
 def _value(text: str) -> Any:

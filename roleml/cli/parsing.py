@@ -38,6 +38,8 @@ class Parser(argparse.ArgumentParser):
 
     #: adds flags whose definition takes too long to import for every command
     later: Callable[[argparse.ArgumentParser], object] | None = None
+    #: True if the command reads the user's tables, so that an unknown flag may be meant to select rows
+    reads_tables = False
     __commands: Any = None
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -121,8 +123,7 @@ class Parser(argparse.ArgumentParser):
         name = word.lstrip("-")
         if self.__commands is not None and abbreviations.is_released(word):
             return f"; write it after the command, as in '{self.prog} {self.__commands.metavar} {word}'"
-        reads_tables = "--sheet" in flags
-        if reads_tables and (advice := row_filter_advice(name)):
+        if self.reads_tables and (advice := row_filter_advice(name)):
             return advice
         if (near := _nearest_flag(name, flags)) is not None:
             return f"; did you mean {near}?"

@@ -66,6 +66,7 @@ def register(commands: Any) -> None:
         help="flag anomalies above this score, not the measured one",
     )
     parser.set_defaults(run=run)
+    parser.reads_tables = True
     parser.later = lambda own: add_flags(
         own.add_argument_group("options that override the run's"), _options()
     )

@@ -33,6 +33,7 @@ def register(commands: Any) -> None:
     add("--json", action="store_true", help="print the outcome as one line of JSON at the end")
     add("-v", "--verbose", action="store_true", help="show the logs of the actors")
     parser.set_defaults(run=run, processes=False, device=None)
+    parser.reads_tables = True
     parser.later = _add_options
 
 

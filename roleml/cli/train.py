@@ -29,6 +29,7 @@ def register(commands: Any) -> None:
     add = parser.add_argument
     add("sources", metavar="DATA", nargs="*", help="folder or file, one for each client, 'digits' or 'mnist'")
     parser.set_defaults(run=run, processes=False)
+    parser.reads_tables = True
     parser.later = _add_options
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 
 #: the names under which people look for an option that selects rows
-_ROW_FILTERS = "where filter filters filter_rows row_filter rows query subset condition".split()
+_ROW_FILTERS = "where filter filters filter_rows row_filter query subset condition".split()
 
 
 def nearest(name: str, candidates: Iterable[str], *, likeness: float = 0.6) -> str | None:

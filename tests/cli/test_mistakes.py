@@ -181,7 +181,18 @@ def usage_error(capsys: pytest.CaptureFixture[str], *words: str) -> str:
 
 @pytest.mark.parametrize("command", ["train", "data"])
 @pytest.mark.parametrize("flag", ["--valid", "--val", "--validation"])
-@pytest.mark.parametrize("ranges", ["{load: [0, 500]}", "{a: [0.5, null], b: [0, inf]}", "{load: 500}", "{}"])
+@pytest.mark.parametrize(
+    "ranges",
+    [
+        "{load: [0, 500]}",
+        "{a: [0.5, null], b: [0, inf]}",
+        "{load: 500}",
+        "{}",
+        "{a: [-inf, inf]}",
+        "{a: {min: 0, max: 500}}",
+        "a: [0, 500]",
+    ],
+)
 def test_valid_ranges_do_not_become_a_validation_set(
     command: str, flag: str, ranges: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -199,6 +210,11 @@ def test_valid_ranges_do_not_become_a_validation_set(
 )
 def test_valid_is_still_short_for_validation(text: str, value: Any) -> None:
     assert parser().parse_args(["train", "meter.csv", "--valid", text]).validation == value
+
+
+def test_rows_is_not_taken_for_a_filter(capsys: pytest.CaptureFixture[str]) -> None:
+    assert "filter" not in usage_error(capsys, "predict", "last", "meter.csv", "--rows", "5")
+    assert "cannot filter rows" in usage_error(capsys, "predict", "last", "meter.csv", "--where", "a>5")
 
 
 def test_the_warning_about_outliers_names_the_flag_of_valid_ranges() -> None:
