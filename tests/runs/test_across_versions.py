@@ -100,3 +100,10 @@ def test_a_new_argument_of_a_dataset_counts_if_it_has_a_value(value: Any, is_ign
 def test_a_default_that_has_changed_is_not_a_key_of_one_version() -> None:
     assert keys_of_one_version([{}, {}, {}], [{}, {"size": 1}, {"size": 1}]) == [("size",)]
     assert keys_of_one_version([{}, {}, {}], [{}, {"size": 1}, {"size": 2}]) == []
+
+
+def test_a_merged_row_shows_the_value_that_its_newer_run_has_stored() -> None:
+    old, new, reset = as_older(train(0), "reset_optimizer"), train(1), train(2, reset_optimizer=True)
+    for folders in ([old, new, reset], [new, old, reset]):
+        groups = runs.compare(folders).comparison.groups
+        assert sorted(group.settings["reset_optimizer"] for group in groups) == ["False", "True"]

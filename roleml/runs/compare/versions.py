@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
+from functools import reduce
 from typing import Any
 
 from roleml.library.rounds.schedules import is_on_demand, needs_function
@@ -74,15 +75,36 @@ def align_versions(runs: Sequence[Run], configs: Sequence[Any]) -> list[Any]:
     aligned = [_without_keys(config, never_set) for config in configs]
     # A key that one run has set stays. The repetitions of another experiment may still differ in it.
     for positions in _repetitions(runs, given):
-        for count, later in enumerate(positions):
-            for earlier in positions[:count]:
-                pair = [aligned[earlier], aligned[later]]
-                keys = keys_of_one_version([given[earlier], given[later]], pair, has_same_options=True)
-                if all(overlaps(names, keys) for names, _ in differing_settings(pair)):
-                    aligned[later] = aligned[earlier]
-                    given[later] = given[earlier]
-                    break
+        for group in _equal_except_for_version(positions, given, aligned):
+            merged = reduce(_with_missing_keys, [aligned[position] for position in group])
+            for position in group:
+                aligned[position] = merged
     return aligned
+
+
+def _equal_except_for_version(
+    positions: Sequence[int], given: Sequence[Any], settings: Sequence[Any]
+) -> list[list[int]]:
+    """Group the positions of repetitions whose settings differ only in `keys_of_one_version`."""
+    groups: list[list[int]] = []
+    for position in positions:
+        for group in groups:
+            pair = [settings[group[0]], settings[position]]
+            keys = keys_of_one_version([given[group[0]], given[position]], pair, has_same_options=True)
+            if all(overlaps(names, keys) for names, _ in differing_settings(pair)):
+                group.append(position)
+                break
+        else:
+            groups.append([position])
+    return groups
+
+
+def _with_missing_keys(config: Any, other: Any) -> Any:
+    """Return a configuration that also has the keys which only `other` has, at any depth."""
+    if not (isinstance(config, Mapping) and isinstance(other, Mapping)):
+        return config
+    own = {key: _with_missing_keys(value, other.get(key)) for key, value in config.items()}
+    return own | {key: value for key, value in other.items() if key not in own}
 
 
 def _given_config(run: Run, settings: Any) -> Any:
