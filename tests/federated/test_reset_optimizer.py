@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import torch
 from sklearn.linear_model import SGDClassifier
+from sklearn.neural_network import MLPClassifier
 from torch import nn
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
@@ -92,6 +93,7 @@ class Counting(torch.optim.SGD):
     ("model", "options", "reason"),
     [
         (SGDClassifier(), {}, "no optimiser that RoleML knows"),
+        (MLPClassifier(), {}, "remove it, or use 'mlp'"),
         (four_methods.Linear, {}, "no optimiser that RoleML knows"),
         ("trees", {}, "'reset_optimizer' has no effect"),
         (network, {"fit": lambda module, batches: 0.0}, "'reset_optimizer' has no effect unless 'fit' has"),
@@ -102,3 +104,10 @@ class Counting(torch.optim.SGD):
 def test_it_is_rejected_where_it_cannot_work(model: Any, options: dict[str, Any], reason: str) -> None:
     with pytest.raises((ValueError, rml.HandlerError), match=reason):
         federated.train(model, points(60), clients=2, reset_optimizer=True, quiet=True, **options)
+
+
+@pytest.mark.parametrize(
+    ("model", "options"), [("trees", {}), (network, {"fit": lambda module, batches: 0.0})]
+)
+def test_false_is_accepted_where_true_is_not(model: Any, options: dict[str, Any]) -> None:
+    federated.train(model, points(60), clients=2, rounds=1, reset_optimizer=False, quiet=True, **options)

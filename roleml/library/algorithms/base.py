@@ -226,8 +226,9 @@ class Algorithm:
         """Turn `local.model`, the model that is being tested, into this client's personal model.
 
         With `personalizes_before_tests`, a client calls this before each validation and test, and before its
-        model is stored. `local.train` trains for one whole epoch, with a new optimiser and the model's own
-        rate. The client then restores its model and its order of samples. `self` is a copy, which is dropped.
+        model is stored. `local.train` trains for one whole epoch, with a new optimiser and the run's first
+        rate, or the peak of its warm-up. The client then restores its model and its order of samples. `self`
+        is a copy, which is dropped.
         """
         raise NotImplementedError
 

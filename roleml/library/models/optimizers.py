@@ -19,7 +19,6 @@ BASE_LR = "base_lr"
 LOCAL_STEPS = "rml_local_steps"
 #: The options of a run that change how torch gets from a loss to a step: see `StepOptions`.
 STEP_OPTIONS = ("precision", "accumulate", "max_grad_norm")
-UNKNOWN_OPTIMIZER = "which has no optimiser that RoleML knows"
 
 
 def takes_named_parameters(optimizer: Any) -> bool:
@@ -59,7 +58,14 @@ def can_reset_optimizer(model: object) -> bool:
 def reset_optimizer(model: Any) -> None:
     """Clear the state of a model's optimisers, such as their momentum. Raises ValueError if it cannot."""
     if not can_reset_optimizer(model):
-        raise option_error(
-            "reset_optimizer", f"has no effect on {type(model).__qualname__}, {UNKNOWN_OPTIMIZER}; remove it"
-        )
+        raise unknown_optimizer_error(type(model).__qualname__)
     model._forget_optimizer_state()
+
+
+def unknown_optimizer_error(model_name: str) -> Exception:
+    """Build the error for `reset_optimizer` with a model that does not support it."""
+    return option_error(
+        "reset_optimizer",
+        f"has no effect on {model_name}, which has no optimiser that RoleML knows; remove it, or use 'mlp' "
+        "or a torch module as the model",
+    )

@@ -63,6 +63,7 @@ class EpochTrainer(SummingTrainer):
         updates: Sequence[Any] = (),
         *,
         reset_optimizer: bool = False,
+        fine_tuning: Mapping[str, Any] | None = None,
     ) -> None:
         """
         Args:
@@ -71,8 +72,10 @@ class EpochTrainer(SummingTrainer):
             updates: steps that a server must ask for, such as `[clip, noise]`. Otherwise this role does not
                 train. By default, the server decides alone.
             reset_optimizer: begin each round without the optimiser's state, such as its momentum.
+            fine_tuning: the hyperparameters of the epochs in an algorithm's `personalize_copy`, such as `lr`.
         """
         super().__init__()
+        self.__fine_tuning = fine_tuning or {}
         self.__local = _Training(self, algorithms, updates, reset_optimizer=reset_optimizer)
 
     dataset: Element[Any] = Element(IterableDataset, default_constructor=DatasetViewFactory)
@@ -189,7 +192,7 @@ class EpochTrainer(SummingTrainer):
         return self.round_memory().algorithm.personal
 
     def _personalize_before_test(self, spec: Mapping[str, Any]) -> None:
-        Personalization(self, self.__local).adapt(self.model(), self.dataset(), spec)
+        Personalization(self, self.__local, self.__fine_tuning).adapt(self.model(), self.dataset(), spec)
 
 
 def _at_role(name: str) -> Any:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import copy
 import random
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
-from typing import Any
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from functools import cached_property
+from typing import Any, TypeVar
 
 from roleml.core.actor import rng_state
 from roleml.core.role.base import Role
@@ -18,11 +19,14 @@ from roleml.library.models.frozen import frozen_weights_of
 from roleml.library.models.optimizers import can_reset_optimizer, reset_optimizer
 from roleml.library.models.turns import on_device
 from roleml.library.trainers.current_client import as_client
-from roleml.library.trainers.local_training import LocalTrainer, Request
+from roleml.library.trainers.local_training import LocalTrainer, Request, plan_of
 from roleml.library.trainers.own_steps import OwnSteps
+from roleml.library.trainers.planner import TrainingPlanner
 from roleml.library.trainers.saved_state import shuffling_generators
 from roleml.shared.training_time import pacing_afterwards
 from roleml.shared.units import some_of
+
+_T = TypeVar("_T")
 
 
 class Personalization(LocalTrainer):
@@ -32,9 +36,18 @@ class Personalization(LocalTrainer):
     gives the same personal one in a validation, in the test, and when it is stored.
     """
 
-    def __init__(self, role: Role, client: LocalTrainer) -> None:
+    def __init__(self, role: Role, client: LocalTrainer, options: Mapping[str, Any]) -> None:
+        """`options` are the hyperparameters for the planner, such as `lr`."""
         super().__init__(role)
         self._client = client
+        self._options = dict(options)
+
+    def current_planner(self) -> TrainingPlanner:
+        return self._planner
+
+    @cached_property
+    def _planner(self) -> TrainingPlanner:
+        return _copy_of(self._client.current_planner())  # a planner may learn from its epochs
 
     @property
     def shows_counts(self) -> bool:
@@ -53,11 +66,14 @@ class Personalization(LocalTrainer):
         algorithm.require_hooks(type(model))
         if count_samples(data) == 0:
             return
-        own_steps = OwnSteps(self, self._role, model, data, {}, lambda: iter([{}]))
+        options = self._options
+        own_steps = OwnSteps(
+            self, self._role, model, data, options, lambda: plan_of(self._planner, 1, options)
+        )
 
         def run_epoch(prefix: str) -> dict[str, Any]:
             own_steps.before_model_loop()
-            return self.run(model, data, Request(self._role.id), prefix)
+            return self.run(model, data, Request(self._role.id, options=options), prefix)
 
         local = LocalTraining(
             self._role.id, model, run_epoch, read_batches=own_steps.batches, read_lr=own_steps.learning_rate
@@ -69,7 +85,8 @@ class Personalization(LocalTrainer):
             on_device(model),
             self._seeded(),
             _in_fixed_order(data, self._role.ctx.seed),
-            _without_side_effects(model),
+            _restoring_unsaved_state(model),
+            _rejecting_unfreezing(model),
             as_client(self._role, data),
             own_steps,
         ):
@@ -87,13 +104,7 @@ class Personalization(LocalTrainer):
         algorithm = self._client.memory().algorithm
         if algorithm.spec != spec:
             return self._client._make_allowed_algorithm(spec)
-        try:
-            return copy.deepcopy(algorithm)
-        except (TypeError, RuntimeError) as error:
-            raise TypeError(
-                f"personalize_copy needs a copy of {type(algorithm).__qualname__}, which fails: {error}; "
-                "keep only plain values and detached tensors in its attributes"
-            ) from error
+        return _copy_of(algorithm)
 
     @contextmanager
     def _seeded(self) -> Iterator[None]:
@@ -104,6 +115,17 @@ class Personalization(LocalTrainer):
                 contexts.enter_context(rng_state.seeded(f"{role.ctx.seed}/{role.id}/personalization"))
                 rng_state.forbid_lending()
             yield
+
+
+def _copy_of(original: _T) -> _T:
+    """Return a deep copy of an algorithm or a planner. Raises TypeError if it cannot be copied."""
+    try:
+        return copy.deepcopy(original)
+    except (TypeError, RuntimeError) as error:
+        raise TypeError(
+            f"personalize_copy needs a copy of {type(original).__qualname__}, which fails: {error}; "
+            "keep only plain values and detached tensors in its attributes"
+        ) from error
 
 
 @contextmanager
@@ -121,16 +143,19 @@ def _in_fixed_order(data: Any, seed: int) -> Iterator[None]:
         yield
 
 
+def _restoring_unsaved_state(model: Any) -> AbstractContextManager[Any]:
+    """Return a context that undoes the changes of a torch model that its state lacks."""
+    restoring: Callable[[], AbstractContextManager[Any]]
+    restoring = getattr(model, "_restoring_unsaved_state", nullcontext)
+    return restoring()
+
+
 @contextmanager
-def _without_side_effects(model: Any) -> Iterator[None]:
-    """Undo the changes of a torch model that its state lacks. Raise ValueError if frozen weights change."""
+def _rejecting_unfreezing(model: Any) -> Iterator[None]:
+    """Raise ValueError after a block that has trained frozen weights, which cannot be restored."""
     frozen = frozen_weights_of(model)
     changing_before = set() if frozen is None else set(frozen.record.changing)
-    with ExitStack() as contexts:
-        if hasattr(model, "_restoring_unsaved_state"):
-            contexts.enter_context(model._restoring_unsaved_state())
-        if frozen is not None:
-            contexts.enter_context(frozen.watching())
+    with nullcontext() if frozen is None else frozen.watching():
         yield
     if frozen is not None and (changed := frozen.record.changing - changing_before):
         raise ValueError(

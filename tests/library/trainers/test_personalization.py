@@ -22,6 +22,7 @@ from roleml.library.algorithms import Algorithm, Ditto, FedBN, make_algorithm
 from roleml.library.floors import FLOORS, Floors, impose
 from roleml.library.recorder.entries import RECORD, read_record
 from roleml.library.trainers import EpochTrainer
+from roleml.library.trainers.planner import TrainingPlanner
 from roleml.library.trainers.records import RecordTrainer
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 from tests.federated.personal_algorithms import FineTuned
@@ -290,3 +291,62 @@ def test_a_method_of_the_same_name_in_an_earlier_subclass_is_not_called(caplog: 
     run = train(Earlier, rounds=1)
     assert run.result["clients.test_loss"] == train("fedavg", rounds=1).result["clients.test_loss"]
     assert "declare 'personalizes_before_tests = True'" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("lr", "peak"),
+    [
+        ({"type": "cosine", "options": {"start": 0.1, "warmup": 2}}, 0.1),
+        ([0, 0.01, 0.01, 0.2], 0.2),
+        ([0.1, 0.05, 0.3, 0.01], 0.1),
+    ],
+    ids=str,
+)
+def test_it_has_the_peak_rate_of_a_warm_up(lr: Any, peak: float) -> None:
+    options = {"model": network(), "shuffle": False, "lr": lr, "rounds": 4, "optimizer": None}
+    run = train(**options)
+    x, y = map(torch.as_tensor, run.data.arrays("train", "client1"))
+    module = copy.deepcopy(run.model).train()
+    optimizer = torch.optim.SGD(module.parameters(), lr=peak)
+    for batch, labels in 2 * list(zip(x.split(8), y.split(8), strict=True)):
+        optimizer.zero_grad()
+        nn.functional.cross_entropy(module(batch), labels).backward()
+        optimizer.step()
+    torch.testing.assert_close(flat(run.for_client("client1").model), flat(module))
+
+
+class Halving(TrainingPlanner):
+    def __init__(self) -> None:
+        self.lr = 0.4
+
+    def make_plan(self, num_steps: int, **hyperparams: Any) -> Any:
+        return [{"lr": self.lr}] * num_steps
+
+    def report(self, result: dict[str, Any]) -> None:
+        self.lr /= 2
+
+
+def test_it_follows_a_copy_of_the_planner(host: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    model = train("fedavg", "mlp", optimizer=None, rounds=1).model
+    rates = []
+    monkeypatch.setattr(type(model), "train", lambda _, data, lr: rates.append(lr) or {})
+    planner = Halving()
+    data = [CLIENTS["client1"]]
+    elements = {"model": model, "dataset": data, "dataset_test": data, "planner": planner}
+    host("site", {"trainer": (EpochTrainer([FineTuned]), elements)})
+    caller = rml.Role()
+    host("hub", {"caller": caller})
+    args = {"personalize_with": make_algorithm(FineTuned).spec}
+    trainer = rml.RoleInstanceID("site", "trainer")
+    caller.call_task(trainer, "evaluate", args, {"update": model.get_params()}).result(60)
+    assert (rates, planner.lr) == ([0.4, 0.2], 0.4)
+
+
+@pytest.mark.parametrize("updates", [None, "secure-sum"])
+def test_a_deadline_that_is_too_short_for_it_is_explained(updates: str | None, capsys: Any) -> None:
+    slow = {"devices": {"client.*": {"seconds_per_sample": 1}}, "clock": "virtual", "deadline_s": 60}
+    train(model="mlp", optimizer=None, rounds=1, updates=updates, **slow)
+    logged = capsys.readouterr().out
+    for part in ("a validation", "the test"):
+        assert f"{part} lacks the scores of all clients, which did not finish fine-tuning" in logged
+    assert "raise 'deadline_s'" in logged

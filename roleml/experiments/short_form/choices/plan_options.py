@@ -40,6 +40,8 @@ class PlanOptions:
         `reason` continues the message "... has no effect", as in "without 'data'".
         """
         for name in sorted(self.given.keys() & names):
+            if name == "reset_optimizer" and not self.options.reset_optimizer:
+                continue  # False asks for nothing
             raise option_error(name, f"has no effect {reason}; remove it")
 
     @cached_property

@@ -7,6 +7,7 @@ needs the user's function. Only a very long run, as with `patience`, computes th
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import pairwise
 from typing import Any
 
 from roleml.core.builders.errors import ConfigError
@@ -92,6 +93,11 @@ def _check_keys(option: str, written: Mapping[Any, Any]) -> None:
 def base_rate(rates: list[float]) -> float:
     """Return the rate with which a model's optimiser is built: the first one of its schedule above 0."""
     return next(filter(None, rates))
+
+
+def rate_after_warmup(rates: list[float]) -> float:
+    """Return the peak that a schedule reaches before it first falls. Without a warm-up, it is `base_rate`."""
+    return next((rate for rate, following in pairwise(rates) if following < rate), rates[-1])
 
 
 def rate_schedules(rates: list[float], model: ModelChoice) -> dict[str, Any]:

@@ -13,6 +13,8 @@ from roleml.experiments.short_form.choices.plan_options import PlanOptions
 from roleml.experiments.short_form.choices.resolved import Choices
 from roleml.experiments.short_form.choices.schedules import (
     MOST_LISTED_ROUNDS,
+    base_rate,
+    rate_after_warmup,
     rate_schedules,
     schedule_config,
 )
@@ -35,14 +37,14 @@ from roleml.experiments.short_form.compiling.role_options import (
 )
 from roleml.experiments.short_form.compiling.testing import compile_test
 from roleml.experiments.short_form.compiling.trees_and_statistics import compile_tables
-from roleml.library.algorithms.registry import has_personal_models, may_set_personal
+from roleml.library.algorithms.registry import has_personal_models, may_set_personal, personalizes
 from roleml.library.architectures import ClientNames, Setup
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.frameworks.scikit_learn.options import UNTIL_CONVERGED
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.elements import with_restoring
-from roleml.library.models.optimizers import LOCAL_STEPS, UNKNOWN_OPTIMIZER, can_reset_optimizer
+from roleml.library.models.optimizers import LOCAL_STEPS, can_reset_optimizer, unknown_optimizer_error
 from roleml.library.prediction.client_weights import OWN_MODELS, PERSONAL_MODELS
 from roleml.library.rounds.results.personal_models import PersonalModels
 from roleml.library.rounds.results.solver import MOST_ROUNDS
@@ -259,8 +261,13 @@ def _trainer_role(plan: PlanOptions, choices: Choices, decisions: Decisions) -> 
         trainer["options"] = {**trainer.get("options", {}), "algorithms": [choices.own_algorithm]}
     if plan.options.reset_optimizer and decisions.model is not None:
         if not can_reset_optimizer(as_definition(decisions.model.wrapper)):
-            plan.refuse({"reset_optimizer"}, f"on this model, {UNKNOWN_OPTIMIZER}")
+            raise unknown_optimizer_error("this model")
         trainer["options"] = {**trainer.get("options", {}), "reset_optimizer": True}
+    if plan.rates and decisions.model and trainer["class"] == "epoch" and personalizes(choices.algorithm):
+        peak = rate_after_warmup(plan.rates)
+        if peak > base_rate(plan.rates):  # the model's optimiser has the lowest rate of the warm-up
+            fine_tuning = {**rate_schedules(plan.rates, decisions.model), "lr": peak}
+            trainer["options"] = {**trainer.get("options", {}), "fine_tuning": fine_tuning}
     return trainer
 
 

@@ -11,7 +11,12 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import active_actor, warn_once
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
-from roleml.library.algorithms.registry import ALGORITHMS, has_personal_models, personalization_args
+from roleml.library.algorithms.registry import (
+    ALGORITHMS,
+    has_personal_models,
+    personalization_args,
+    personalizes,
+)
 from roleml.library.data.batching.batches import Batches
 from roleml.library.data.generic.counting import Passes, shown_pass
 from roleml.library.data.tables.outliers import outlier_warning
@@ -353,11 +358,31 @@ class Evaluation(Measuring):
                 each: Message(message.args, {"update": own[each]}) for each in messages if each in own
             }
         if sums:
-            answers = pool.ask("evaluate-for-sum", messages, timeout_s=timeout_s)
+            answers = self._ask_for_tests("evaluate-for-sum", messages, part, timeout_s)
             return self.of_sum(answers, sums, logger, pool.all())
         if meanwhile is not None:
             with pool.calls("evaluate") as calls:
                 calls.ask(messages)
                 meanwhile()
                 return self.of_clients(calls.until(Deadline(0)), goal or Goal(), logger)
-        return self.of_clients(pool.ask("evaluate", messages, timeout_s=timeout_s), goal or Goal(), logger)
+        answers = self._ask_for_tests("evaluate", messages, part, timeout_s)
+        return self.of_clients(answers, goal or Goal(), logger)
+
+    def _ask_for_tests(
+        self,
+        channel: str,
+        messages: Mapping[RoleInstanceID, Message],
+        part: str | None,
+        timeout_s: float | None,
+    ) -> list[Answer]:
+        """Return the answers that arrive in time. Warn if clients that must fine-tune first are late."""
+        answers = list(self._aggregation.pool.ask(channel, messages, timeout_s=timeout_s))
+        late = messages.keys() - {answer.client for answer in answers}
+        if late and timeout_s is not None and personalizes(self._aggregation.algorithm):
+            warn_once(
+                self._role.logger,
+                f"{'the test' if part == 'test' else 'a validation'} lacks the scores of "
+                f"{'some' if answers else 'all'} clients, which did not finish fine-tuning and testing "
+                f"within {timeout_s:g} s; raise 'deadline_s', or train less in 'personalize_copy'",
+            )
+        return answers
