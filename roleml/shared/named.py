@@ -180,10 +180,11 @@ def _array_content(value: Any) -> Iterator[bytes]:
     try:
         array = value.detach() if is_tensor else value.__array__()
     except TypeError:
-        if not hasattr(value, "column_names"):
+        names = getattr(value, "column_names", None) or getattr(value, "columns", None)
+        if names is None:
             raise
-        # an Arrow table whose columns have no common type, such as times and numbers
-        yield from _content({name: value[name] for name in value.column_names})
+        # a table of Arrow or polars whose columns have no common type, such as times and numbers
+        yield from _content({name: value[name] for name in names})
         return
     shape = tuple(array.shape)
     rows = array[:: max(1, shape[0] // 1000)] if shape else array

@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+import polars as pl
 import pyarrow as pa
 import pytest
 import torch
@@ -200,6 +201,21 @@ def test_an_arrow_table_with_times_trains_like_a_frame(tables: dict) -> None:
     ours, theirs = (federated.train("mlp", each, clients=2, **FORECAST) for each in (arrow, frame))
     assert ours.result["test_mae"] == theirs.result["test_mae"]
     assert as_named(arrow) == as_named(pa.Table.from_pandas(frame)) != as_named(changed)
+
+
+def test_a_polars_table_with_times_and_text_trains_like_a_frame(tables: dict) -> None:
+    frame = tables["north"].assign(mode=lambda table: np.where(table.index % 2, "on", "off"))
+    ours, theirs = (
+        federated.train("mlp", each, clients=2, **FORECAST) for each in (pl.from_pandas(frame), frame)
+    )
+    assert ours.result["test_mae"] == theirs.result["test_mae"]
+
+
+def test_a_model_without_a_column_for_its_series_asks_for_one_series_at_a_time(tables: dict) -> None:
+    run = federated.train("mlp", tables["north"], clients=2, **FORECAST)
+    other = tables["north"].assign(load=lambda table: table["load"] + 1)
+    with pytest.raises(ValueError, match="pass one series at a time"):
+        run.predict(pd.concat([tables["north"], other]))
 
 
 @pytest.mark.parametrize("window", [None, 4])

@@ -72,15 +72,16 @@ def explain_short_stretches(windows: WindowSource, steps: Steps, options: DataOp
     )
 
 
-def explain_shared_times(windows: WindowSource, is_repeat: Array) -> str:
+def explain_shared_times(windows: WindowSource, is_repeat: Array, *, has_schema: bool = False) -> str:
     """Return the cause and the remedy if most rows share their time with another one."""
     repeats = np.flatnonzero(is_repeat)
     if 2 * np.count_nonzero(are_copies(windows, repeats)) > len(repeats):
         return f"since {explain_repeats(windows, repeats)}"
+    for_trained_model = ". To use a model that was trained without 'series', pass one series at a time"
     return (
         "so the rows belong to several series; name the column that tells them apart as 'series', or write "
         f"'series: file'. Or each row has one sensor, {_LONG_FORMAT}. If the time of day has a column of its "
-        "own, join it to the date"
+        f"own, join it to the date{for_trained_model if has_schema else ''}"
     )
 
 

@@ -207,7 +207,7 @@ def _check_repeated_times(windows: WindowSource, options: DataOptions) -> None:
                 "if they belong to several series or sensors, name that column as 'series'"
             )
     elif most_repeat:
-        cause = explain_shared_times(windows, is_repeat)
+        cause = explain_shared_times(windows, is_repeat, has_schema=bool(options.schema))
         raise ValueError(f"most times in the column {name!r} occur more than once, {cause}")
     elif is_repeat.any():
         windows.warnings.append(
