@@ -124,11 +124,16 @@ def test_a_node_that_does_not_start_is_stopped_and_says_why(
     children: Mock, code: int | None, output: str, error: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "speaks_amqp", lambda _, tls: False)
-    children.run.side_effect = lambda *_, **__: Mock(exit_code=code)
-    touch(tmp_path / "node1" / "output", output)
+
+    def run(*_: object, **options: Path) -> Mock:
+        touch(options["output"], output)
+        return Mock(exit_code=code)
+
+    children.run.side_effect = run
     with pytest.raises(BrokerNotUpError, match=error):
         PrivateBroker(tmp_path).start(Server.at("release"), [7000])
-    assert (children.stop.call_args_list, PrivateBroker(tmp_path).running()) == ([call()], None)
+    starts = 1 if code is None else 2  # only a node that has ended gets the usual start too
+    assert (children.stop.call_args_list, PrivateBroker(tmp_path).running()) == (starts * [call()], None)
 
 
 @pytest.mark.parametrize(
