@@ -97,9 +97,13 @@ def config_of(run: Run) -> dict[str, Any]:
         "evaluate_every": 1 if run["algorithm"] == "fedbn" else 0,
     }
     optimizer, rounds = OPTIMIZER[run["optimizer"]], ROUNDS
+    has_noise = run["noise"] in ("server", "clients")
+    is_sparse = "random-k" in run["updates"] or "top-k" in run["updates"]
+    if has_noise and is_sparse and run["sampling"] != "all":  # such a run learns slowly
+        rounds = 2 * ROUNDS
     if "random-k" in run["updates"] and run["optimizer"] in ("fedavgm", "fedyogi", "fedadam"):
         # Their momentum diverges with the usual step, so this follows the advice of the check.
-        rounds *= 3 if run["noise"] in ("server", "clients") else 1
+        rounds = 3 * ROUNDS if has_noise else ROUNDS
         usual = optimizer["options"]
         optimizer = {**optimizer, "options": {**usual, "lr": usual.get("lr", 1.0) / 3}}
     return configuration(options, MERGER[run["merger"]], optimizer, rounds)

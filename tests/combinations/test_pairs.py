@@ -8,7 +8,6 @@ from __future__ import annotations
 from itertools import combinations
 from pathlib import Path
 
-import numpy as np
 import pytest
 import yaml
 
@@ -21,6 +20,8 @@ from tests.combinations.sample import sample
 #: The mean loss of the last rounds must fall to this part of that of ten classes without any training.
 LEARNT = 0.7
 UNTRAINED = 2.303
+#: With secret noise and sampling, the last losses of a run would depend on chance.
+REPEATABLE = {"seed": 0, "clock": "virtual", "seeded_noise": True}
 RUNS = covering(OPTIONS, refusal)
 PAIRS = [
     frozenset((one, other))
@@ -29,9 +30,11 @@ PAIRS = [
 ]
 
 
-def write(run: Run, folder: Path) -> Path:
+def write(run: Run, folder: Path, **experiment: object) -> Path:
+    config = config_of(run)
+    config["experiment"] |= experiment
     file = folder / "config.yaml"
-    file.write_text(yaml.safe_dump(config_of(run)), encoding="utf-8")
+    file.write_text(yaml.safe_dump(config), encoding="utf-8")
     return file
 
 
@@ -51,10 +54,8 @@ def test_the_check_refuses_pairs_with_the_reason(tmp_path: Path) -> None:
     "options", sample(RUNS, 10), ids=lambda run: "-".join(run.values()).replace(" ", "+")
 )
 @pytest.mark.first_rows(2)
-def test_a_combination_learns(options: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # with secret noise, the last losses of a run would depend on chance
-    monkeypatch.setattr("roleml.library.updates.gaussian._normal", np.random.default_rng(0).standard_normal)
-    file = write(options, tmp_path)
+def test_a_combination_learns(options: Run, tmp_path: Path) -> None:
+    file = write(options, tmp_path, **REPEATABLE)
     assert not check_file(file).errors
     rows = run(Experiment.load(file).quieter()).metrics
     name = "clients.loss" if options["algorithm"] == "fedbn" else "loss"
