@@ -641,7 +641,7 @@ def schema_columns(schema: Mapping[str, Any] | None) -> list[Any]:
 
 
 def log_options_in_use(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return those of the `LOG_OPTIONS` that some options switch on, with their values."""
+    """Return the `LOG_OPTIONS` that are switched on, with their values."""
     return {name: options[name] for name, off in LOG_OPTIONS.items() if options.get(name) not in (None, off)}
 
 

@@ -44,7 +44,7 @@ def guess_text_column(
 
 
 def guess_target(source: TableSource, candidates: list[str], optional: bool) -> list[str]:
-    """Guess the column to predict, and return it in a list, which is empty if there is none.
+    """Guess the column to predict. Return a list with its name, or an empty list if no column fits.
 
     Prefer a name such as "label", then the only column that the test file lacks, and then the last column.
     The last column is not taken if a target is `optional`, or if all candidates are texts.

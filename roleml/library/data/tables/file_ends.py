@@ -18,7 +18,7 @@ from roleml.library.data.tables.text_file import FEW_BAD_LINES, TextFile, has_wi
 
 #: enough lines for the guesses about the delimiter and the header
 _HEAD_LINES = 130
-#: A head with longer lines is not that of a log, or has other line ends.
+#: A file that begins with longer lines is not a log, or has other line ends.
 _MOST_LINE_BYTES = 1 << 20
 _BLOCK_BYTES = 1 << 20
 #: a line whose quotes do not pair up, so that a cell may go on in the next line
