@@ -20,6 +20,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import numpy as np
@@ -122,24 +123,34 @@ def write_files() -> None:
     Path("hook/sitecustomize.py").write_text(HOOK)
 
 
+def start_broker() -> str:
+    """Start a private broker in the current folder, and return its administrator's URL."""
+    port = free_port()
+    Fleet("", ROOT, "").roleml("broker", "up", "--management", "--port", port, "--folder", "node")
+    return f"amqp://roleml:{Path('node/password').read_text().strip()}@{HOST}:{port}"
+
+
+def cost_ratios(fleets: Sequence[Fleet], names: Mapping[str, str], target: float) -> list[Row]:
+    """Return the first fleet's median costs divided by the second one's. `names` labels each kind."""
+    rows = []
+    for kind, name in names.items():
+        for column, (cost, unit) in enumerate([("peak memory", "MB"), ("CPU time", "s")]):
+            ours, other = (statistics.median(each[column] for each in fleet.costs[kind]) for fleet in fleets)
+            absolute = f"{ours:.3g} {unit} / {other:.3g} {unit}"
+            rows.append(at_most(f"{name}: {cost}", ours / other, target, absolute))
+    return rows
+
+
 def measure(other: Path, turns: int) -> list[Row]:
     """Return the median costs of this checkout divided by the other one's."""
     write_files()
-    port = free_port()
-    Fleet("", ROOT, "").roleml("broker", "up", "--management", "--port", port, "--folder", "node")
-    broker = f"amqp://roleml:{Path('node/password').read_text().strip()}@{HOST}:{port}"
+    broker = start_broker()
     fleets = [Fleet("ours", ROOT, broker), Fleet("theirs", other, broker)]
     for fleet in fleets:
         fleet.set_up()
     for fleet in fleets * turns:
         fleet.take_turn()
-    rows = []
-    for kind, name in NAMES.items():
-        for column, (cost, unit) in enumerate([("peak memory", "MB"), ("CPU time", "s")]):
-            ours, theirs = (statistics.median(each[column] for each in fleet.costs[kind]) for fleet in fleets)
-            absolute = f"{ours:.3g} {unit} / {theirs:.3g} {unit}"
-            rows.append(at_most(f"{name}: {cost}", ours / theirs, TARGET, absolute))
-    return rows
+    return cost_ratios(fleets, NAMES, TARGET)
 
 
 def main() -> None:

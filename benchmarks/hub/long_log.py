@@ -16,7 +16,6 @@ import json
 import os
 import re
 import shutil
-import statistics
 import tempfile
 import time
 from pathlib import Path
@@ -25,10 +24,10 @@ from typing import Any
 import numpy as np
 import yaml
 
-from benchmarks.hub.deployments import HOST, PATIENCE_S, SITES, free_port
+from benchmarks.hub.deployments import PATIENCE_S, SITES
 from benchmarks.hub.descendants import ending_descendants
-from benchmarks.hub.device_turn import HOOK, ROOT, Fleet
-from benchmarks.rows import Row, at_most, report, write
+from benchmarks.hub.device_turn import HOOK, ROOT, Fleet, cost_ratios, start_broker
+from benchmarks.rows import Row, report, write
 
 MINUTES = 3 * 365 * 24 * 60
 TARGET = 1.3
@@ -111,9 +110,7 @@ def write_files() -> None:
 def measure(turns: int) -> list[Row]:
     """Return the median costs with the long log divided by those with the short files."""
     write_files()
-    port = free_port()
-    Fleet("", ROOT, "").roleml("broker", "up", "--management", "--port", port, "--folder", "node")
-    broker = f"amqp://roleml:{Path('node/password').read_text().strip()}@{HOST}:{port}"
+    broker = start_broker()
     fleets = [LoggingFleet("long", broker, "years.csv"), LoggingFleet("short", broker, "window.csv")]
     for fleet in fleets:
         shutil.copy("weeks.csv", fleet.log)
@@ -123,14 +120,7 @@ def measure(turns: int) -> list[Row]:
     shutil.copy("years.csv", fleets[0].log)
     for fleet in fleets * turns:
         fleet.take_turn()
-    rows = []
-    for kind, name in NAMES.items():
-        for column, (cost, unit) in enumerate([("peak memory", "MB"), ("CPU time", "s")]):
-            long, short = (statistics.median(each[column] for each in fleet.costs[kind]) for fleet in fleets)
-            rows.append(
-                at_most(f"{name}: {cost}", long / short, TARGET, f"{long:.3g} {unit} / {short:.3g} {unit}")
-            )
-    return rows
+    return cost_ratios(fleets, NAMES, TARGET)
 
 
 def main() -> None:
