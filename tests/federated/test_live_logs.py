@@ -188,6 +188,7 @@ NEW = clean_log(60, seed=1).assign(load=20.0)
         (NEW.drop([56, 57]), "has a step of 3min between its rows, and the training had 1min"),
         (NEW.assign(time=clean_log(60, step="15s")["time"]), "has a step of 15s between its rows"),
         (pd.concat([NEW, NEW[57:58]]).sort_index(), "2min older than the last row: rows were stored twice"),
+        (pd.concat([NEW, NEW[59:]]), "too few for a prediction: rows were stored twice"),
         (NEW.drop(range(40, 58)), "the last answer is 20min older than the last row"),
         (NEW.assign(heat=np.nan), "has no valid reading of 'heat'"),
         (NEW.assign(heat=NEW["heat"].mask(NEW.index > 56, 65535)), "has no valid reading of 'heat'"),
@@ -266,6 +267,73 @@ def test_a_newest_file_whose_clock_was_not_set_is_still_the_newest(models, warni
     (answer,) = federated.load(models["plain"]).predict("logs", latest=1)
     assert (Path(answer["file"]).name, answer["row"]) == ("a.csv", 599)
     assert "check the clock" in warnings_of(models["plain"], "logs", latest=1)[0]
+
+
+def test_a_file_whose_modification_time_is_unset_too_is_named(models, warnings_of):
+    write("logs/b.csv", lines_of(clean_log(2000)))
+    write("logs/a.csv", lines_of(clean_log(600, start="1970-01-01")))
+    os.utime("logs/a.csv", (36_000, 36_000))
+    (warning,) = warnings_of(models["plain"], "logs", latest=1)
+    assert "a.csv was written, so its rows may be newer than the last answer" in warning
+    os.remove("logs/b.csv")
+    assert warnings_of(models["plain"], "logs", latest=1) == []
+
+
+@pytest.mark.parametrize("as_file", [False, True])
+@pytest.mark.parametrize(("wrong_rows", "days"), [([100], 30_000), (range(380, 400), -20_000)])
+def test_a_table_that_is_read_whole_also_ends_with_its_last_written_row(
+    wrong_rows, days, as_file, warnings_of
+):
+    table = clean_log(400).assign(pump="a")
+    run = federated.train("mlp", table, series="pump", **STATE)
+    table.loc[wrong_rows, "time"] += pd.Timedelta(days=days)
+    table.to_csv("log.csv", index=False)
+    source = "log.csv" if as_file else table
+    assert [each["row"] for each in run.predict(source, latest=2)] == [398, 399]
+    for options in ({}, {"latest": 2}) if days > 0 else ({"latest": 2},):
+        assert "and the answers end with it" in warnings_of(run, source, **options)[-1]
+
+
+@pytest.mark.parametrize("step", ["1min", "10s"])
+@pytest.mark.parametrize("options", [{}, {"latest": 1}])
+def test_resample_warns_while_the_latest_window_averages_two_hours(step, options, models, warnings_of):
+    minute = pd.Timedelta("1min") // pd.Timedelta(step)
+    table = clean_log(400 * minute, step=step).assign(load=20.0)
+    table.loc[300 * minute :, "time"] -= pd.Timedelta("1h")
+    for minutes_after, is_mixed in ((1, True), (3, True), (5, False)):
+        write("log.csv", lines_of(table[: (360 + minutes_after) * minute]))
+        found = warnings_of(models["resampling"], "log.csv", **options)
+        assert ["before and after the clock went back" in each for each in found] == [True] * is_mixed
+
+
+@pytest.mark.parametrize("disorder", ["resent", "late", "swapped", "shuffled"])
+def test_rows_that_are_only_out_of_order_are_no_clock_change(disorder, models, warnings_of):
+    rows = list(range(600))
+    order = {
+        "resent": rows[:595] + rows[570:],
+        "late": rows[:578] + rows[587:596] + rows[578:587] + rows[596:],
+        "swapped": [*rows[:580], 581, 580, *rows[582:590], 591, 590, *rows[592:]],
+        "shuffled": np.random.default_rng(0).permutation(rows),
+    }[disorder]
+    table = clean_log(600, step="10s").assign(load=20.0).iloc[order]
+    assert warnings_of(models["resampling"], table) == []
+
+
+def test_a_short_daily_file_that_counts_as_a_series_gets_the_remedy(warnings_of):
+    lines = lines_of(clean_log(203))
+    write("logs/monday.csv", lines[:100])
+    write("logs/tuesday.csv", lines[100:200])
+    run = federated.train("mlp", "logs", **STATE | {"clients": None})
+    write("logs/wednesday.csv", lines[200:])
+    assert "join them, or train with 'by: false'" in warnings_of(run, "logs", latest=1)[0]
+    write("logs/wednesday.csv", lines_of(clean_log(3, start="2030")))  # another machine
+    assert not any("by: false" in each for each in warnings_of(run, "logs", latest=1))
+
+
+def test_a_lone_unfinished_line_is_named_as_the_cause(models):
+    write("log.csv", lines_of(clean_log(1))[0].rstrip())
+    with pytest.raises(ValueError, match=r"no rows of data; 'bad_lines' skips .* without a line end"):
+        federated.load(models["skipping"]).predict("log.csv")
 
 
 @pytest.mark.parametrize("change", ["reset", "by", "quotes", "torn head", "sparse"])

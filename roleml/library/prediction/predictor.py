@@ -101,6 +101,7 @@ class Predictor:
 
         If the outputs of a torch module are neither, return those of each sample, with lists for tensors.
         A language model that has learnt answers returns its answer to each prompt, row or list of messages.
+        A line that `bad_lines` skips gets no prediction: `cells` tells the other rows apart.
 
         A model of windows returns a dict for each row that ends a whole window, sorted by series and time.
         It has the `row` from 0, its `series` and `time`, and the `prediction`. A model of reconstruction has

@@ -6,10 +6,14 @@ import numpy as np
 
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import Array
-from roleml.library.data.series.timeline import Steps, spans
+from roleml.library.data.series.timeline import GAP_STEPS, Steps, spans
 from roleml.library.data.series.window_source import WindowSource, places_in_files
 
 _HOUR = 1 / 24
+#: With a larger share of rising times, a table is in the order in which it was written.
+_RISING_SHARE = 0.9
+#: A clock has gone back if a time falls by more than so many usual steps. Two swapped rows fall by one.
+_SETBACK_STEPS = 1.5
 _LONG_FORMAT = "as in long format; give each sensor a column of its own, for example with pandas' pivot"
 _USE_UTC = "write the times in UTC or with their zone"
 
@@ -20,13 +24,41 @@ def are_copies(windows: WindowSource, positions: Array) -> Array:
     return np.asarray(((rows == previous) | (np.isnan(rows) & np.isnan(previous))).all(axis=1))
 
 
+def is_in_written_order(written: Array) -> bool:
+    """Return True if the positions of rows, listed as they were written, mostly rise, as those of a log."""
+    return bool(np.count_nonzero(np.diff(written) > 0) >= _RISING_SHARE * (len(written) - 1))
+
+
+def find_overlaps(readings: WindowSource) -> Array:
+    """Return True at each position where readings from before and after a setback of the clock alternate.
+
+    Rows that were only stored twice do not count.
+    """
+    assert readings.times is not None
+    is_overlap = np.zeros(len(readings.times), bool)
+    for span in spans(readings.series):
+        written = np.argsort(readings.order[span])
+        steps = np.diff(readings.times[span][written])
+        if not (steps > 0).any() or not is_in_written_order(written):
+            continue
+        is_setback = steps < -_SETBACK_STEPS * np.median(steps[steps > 0])
+        if not is_setback.any():
+            continue
+        setbacks_before = np.zeros(len(written), int)
+        setbacks_before[written[1:]] = np.cumsum(is_setback)
+        positions = np.arange(span.start, span.stop)
+        originals = positions[np.append(True, ~are_copies(readings, positions[1:]))]
+        is_overlap[originals[1:]] = np.diff(setbacks_before[originals - span.start]) < 0
+    return is_overlap
+
+
 def explain_repeats(windows: WindowSource, repeats: Array) -> str:
     """Return the likely cause and the remedy for rows at these positions that repeat a time."""
     assert windows.times is not None
     if 2 * np.count_nonzero(are_copies(windows, repeats)) > len(repeats):
         return "rows were stored twice; remove the copies, or train with 'resample'"
     if windows.has_dates and np.ptp(windows.times[repeats]) < _HOUR:
-        return f"times repeat, as at a clock change; {_USE_UTC}, or train with 'resample'"
+        return f"times repeat, as at a clock change; {_USE_UTC}"
     return "several rows have the same time; remove the duplicates, or train with 'resample'"
 
 
@@ -92,6 +124,21 @@ def _are_bursts_of_sensors(windows: WindowSource, gaps: Array) -> bool:
     length = np.median(np.diff(gaps))
     columns = windows.table.columns.values()
     return any(each.kind == "category" and len(set(each.categories)) == length > 1 for each in columns)
+
+
+def explain_continuing_file(windows: WindowSource, options: DataOptions) -> str:
+    """Return a cause and a remedy if a file is too short for a window, but begins where another one ends."""
+    if windows.times is None:
+        return ""
+    series = [windows.times[span] for span in spans(windows.series)]
+    short_starts = np.array([times[0] for times in series if len(times) < windows.window])
+    for times in series:
+        pauses = short_starts - times[-1]
+        if (pauses > 0).any() and len(times) > 1:
+            step = np.median(np.diff(times))
+            if pauses[pauses > 0].min() <= GAP_STEPS * step:
+                return _explain_short_series(windows, options)
+    return ""
 
 
 def _explain_short_series(windows: WindowSource, options: DataOptions) -> str:

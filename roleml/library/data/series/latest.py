@@ -11,6 +11,7 @@ import numpy as np
 
 from roleml.core.advisories import advisory
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array
+from roleml.library.data.series.breaks import is_in_written_order
 from roleml.library.data.series.timeline import spans
 from roleml.library.data.series.window_source import WindowSource, places_in_files
 from roleml.library.data.tables.grid import Selection
@@ -63,6 +64,16 @@ def follows_written_order(windows: WindowSource, span: slice) -> bool:
     return selection is not None and selection.rank is not None
 
 
+def last_written_row(windows: WindowSource, span: slice) -> int | None:
+    """Return the position of a series' last written reading, or None if its rows are not those of a log."""
+    written = written_order(windows, span)
+    if follows_written_order(windows, span):
+        return int(written[-1])
+    files, _ = places_in_files(windows, np.arange(span.start, span.stop))
+    is_one_file = files.min() == files.max()
+    return int(written[-1]) if is_one_file and is_in_written_order(written) else None
+
+
 @advisory("the clocks")
 def warnings_on_reset_clocks(windows: WindowSource) -> Iterator[str]:
     """Yield a warning if the last rows of a log have earlier times than others, as after a reboot."""
@@ -85,7 +96,9 @@ def untimed_rows_after(windows: WindowSource, position: int) -> int:
 
 def asked_positions(windows: WindowSource, span: slice, count: int, step: float | None) -> slice:
     """Return the latest `count` rows of a series, or its latest steps of this length."""
-    last = int(written_order(windows, span)[-1]) if follows_written_order(windows, span) else span.stop - 1
+    last = last_written_row(windows, span)
+    if last is None:
+        last = span.stop - 1
     if follows_written_order(windows, span):
         count = max(count - untimed_rows_after(windows, last), 0)
     if step is None or windows.times is None:

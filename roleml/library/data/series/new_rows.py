@@ -20,7 +20,7 @@ from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import LEFT_OUT
 from roleml.library.data.common.strings import some
 from roleml.library.data.series import latest
-from roleml.library.data.series.breaks import explain_last_break
+from roleml.library.data.series.breaks import explain_continuing_file, explain_last_break, is_in_written_order
 from roleml.library.data.series.cutting import find_breaks, require_windows
 from roleml.library.data.series.resampling import step_length
 from roleml.library.data.series.timeline import Steps, spans
@@ -30,9 +30,6 @@ from roleml.shared.errors import option_error
 from roleml.shared.units import counted
 
 logger = logging.getLogger("roleml.data")
-
-#: With a larger share of rising times, a table is in the order in which it was written.
-_RISING_SHARE = 0.9
 
 
 @dataclass(frozen=True)
@@ -81,6 +78,8 @@ def read_new_windows(
         asked = [latest.asked_positions(windows, span, count, step_of(windows)) for span in series]
         latest.keep_asked_windows(windows, asked)
 
+    for warning in _file_warnings(windows, options):
+        logger.warning("%s", warning)
     names_by_warning = defaultdict(list)
     names = windows.series_names(np.flatnonzero(windows.is_first))
     for name, span, positions in zip(names, series, asked, strict=True):
@@ -91,6 +90,20 @@ def read_new_windows(
         where = some(filter(None, affected))
         logger.warning("%s", f"{where}: {warning}" if where else warning)
     return windows
+
+
+@advisory("the files of a log")
+def _file_warnings(windows: WindowSource, options: DataOptions) -> Iterator[str]:
+    """Yield a warning if the newest rows may be in a file that does not continue the others."""
+    unplaced = [grid.name for grid in windows.table.grids if grid.selection and grid.selection.is_unplaced]
+    if unplaced:
+        yield (
+            f"the clock was not set while {some(unplaced)} was written, so its rows may be newer than the "
+            "last answer; check the clock, and move the file away if it is old"
+        )
+    cause = explain_continuing_file(windows, options)
+    if cause:
+        yield f"a file is too short for an answer, since {cause}"
 
 
 def _grid_step(windows: WindowSource, options: DataOptions) -> float | None:
@@ -113,12 +126,14 @@ class _SeriesCheck:
         answered = self.asked.start + np.flatnonzero(self.windows.parts[self.asked] != LEFT_OUT)
         if not len(answered) and not self.is_for_latest:  # another warning names the series
             return
-        yield from self._age_warnings(int(answered[-1]) if len(answered) else None)
-        yield from self._written_order_warnings()
-        if not len(answered):
+        last_answer = int(answered[-1]) if len(answered) else None
+        yield from self._age_warnings(last_answer)
+        yield from self._written_order_warnings(last_answer)
+        if last_answer is None:
             return
-        window = slice(int(answered[-1]) + 1 - self.windows.window, int(answered[-1]) + 1)
+        window = slice(last_answer + 1 - self.windows.window, last_answer + 1)
         yield from self._step_warnings(window, trained)
+        yield from self._overlap_warnings(window)
         yield from self._column_warnings(window)
 
     def _age_warnings(self, last_answer: int | None) -> Iterator[str]:
@@ -133,17 +148,18 @@ class _SeriesCheck:
             text = "the latest rows of a series do not complete a window, so they get no answer"
         elif self.windows.times is not None:
             age = steps_between(self.windows, slice(last_answer, last_row + 1)).sum()
-            text += f", so the last answer is {format_step(self.windows, age)} older than the last row"
+            if age:
+                text += f", so the last answer is {format_step(self.windows, age)} older than the last row"
         cause = explain_last_break(self.windows, self.steps, since_break)
         yield f"{text}: {cause}" if cause else text
 
-    def _written_order_warnings(self) -> Iterator[str]:
+    def _written_order_warnings(self, last_answer: int | None) -> Iterator[str]:
         """Yield a warning if the last lines of a log are not its latest rows."""
         written = latest.written_order(self.windows, self.span)
-        is_log = np.count_nonzero(np.diff(written) > 0) >= _RISING_SHARE * (len(written) - 1)
-        follows_written_order = latest.follows_written_order(self.windows, self.span)
-        if written[-1] != self.span.stop - 1 and (is_log or follows_written_order):
-            effect = "the answers end with it" if follows_written_order else "the last answer is not for it"
+        is_log = is_in_written_order(written) or latest.follows_written_order(self.windows, self.span)
+        if written[-1] != self.span.stop - 1 and is_log:
+            ends_with_it = written[-1] in (self.asked.stop - 1, last_answer)
+            effect = "the answers end with it" if ends_with_it else "the last answer is not for it"
             yield f"the last written row is not the latest in time, and {effect}; check the clock"
         untimed = latest.untimed_rows_after(self.windows, int(written[-1]))
         if untimed:
@@ -166,6 +182,15 @@ class _SeriesCheck:
                 f"the latest window has a step of {format_step(windows, step)} between its rows, and "
                 f"{others} {format_step(windows, usual.median)}, so its answer may be wrong; train with "
                 "'resample'"
+            )
+
+    def _overlap_warnings(self, window: slice) -> Iterator[str]:
+        """Yield a warning if `resample` has averaged readings whose times only seem to be the same."""
+        overlaps = self.windows.overlaps
+        if overlaps is not None and overlaps[window].sum() > 1:  # late rows that fill a hole alternate once
+            yield (
+                "the latest window averages rows from before and after the clock went back, so its answer "
+                "may be wrong; write the times in UTC or with their zone"
             )
 
     def _column_warnings(self, window: slice) -> Iterator[str]:

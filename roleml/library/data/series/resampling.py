@@ -12,6 +12,7 @@ from roleml.library.data.common.rare_values import ChangedRows, Replacement, num
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.strings import some
 from roleml.library.data.common.time_steps import milliseconds_of
+from roleml.library.data.series.breaks import find_overlaps
 from roleml.library.data.series.division import split_rows
 from roleml.library.data.series.reconstruction import read_marks
 from roleml.library.data.series.timeline import GAP_STEPS
@@ -93,6 +94,8 @@ def resample(readings: WindowSource, options: DataOptions) -> WindowSource:
     steps.times = times
     steps.row_parts = parts
     steps.is_empty = is_empty
+    steps.overlaps = np.zeros(len(grid), np.int32)
+    steps.overlaps[layout.filled] = np.add.reduceat(find_overlaps(readings), layout.first, dtype=np.int32)
     return steps
 
 

@@ -42,6 +42,8 @@ class Selection:
     has_earlier_rows: bool = False
     #: the order of day and month in the log's times, which only other rows may have shown
     date_order: str | None = None
+    #: True if neither its times nor its modification time place the file in its log, so it counts as old
+    is_unplaced: bool = False
 
 
 @dataclass

@@ -102,6 +102,9 @@ def _ends_of_logs(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid] |
         if not found:
             return None
         grids |= zip(oldest_first, found, strict=True)
+        unplaced = [at for at in log if _was_written_without_clock(pieces[at], previews[at])]
+        for grid in (grids[at] for at in unplaced if len(unplaced) < len(log)):
+            grid.selection = grid.selection and replace(grid.selection, is_unplaced=True)
     return [grids[at] for at in range(len(pieces))]
 
 
@@ -143,6 +146,15 @@ def _sort_files(
     for at in np.flatnonzero(is_unset):  # such a file follows those that were written before it
         typical[at] = typical[~is_unset & (modified < modified[at])].max(initial=-np.inf)
     return [log[at] for at in np.lexsort((modified * is_unset, typical))]
+
+
+def _was_written_without_clock(piece: Piece, preview: ScannedRows) -> bool:
+    """Return True if both the dates in a file and its modification time are before 1980."""
+    times = preview.times
+    if times is None or not times.are_dates:
+        return False
+    modified_day = piece.content.stat().st_mtime / 86400
+    return bool(max(modified_day, _typical_time(times.values(times.date_order))) < _FIRST_REAL_DAY)
 
 
 def _typical_time(times: Array) -> float:

@@ -95,7 +95,9 @@ class Table:
             #: the number of rows of each grid
             self.sizes = [file.size for file in surveys]
             if not sum(self.sizes):
-                raise ValueError(f"{grids[0].name} has no rows of data")
+                has_skipped = grids[0].selection is not None and grids[0].selection.bad_lines_at_end
+                cause = "; 'bad_lines' skips torn lines, and a last line without a line end"
+                raise ValueError(f"{grids[0].name} has no rows of data{cause if has_skipped else ''}")
             self.columns = self._lay_out_columns(names, kinds, surveys)
             misparsed = {name for file in surveys for name in self._choose_notations(file.surveys)}
             if not misparsed:
