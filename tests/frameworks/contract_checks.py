@@ -243,10 +243,13 @@ def test_a_failed_run_predicts_with_its_last_model(study: Study, monkeypatch: py
     study.assert_predicts_like_whole(study.load("failed"))
 
 
-@for_each_kind(["keras", "pretrained"])
-def test_personalising_changes_no_later_round(study: Study) -> None:
-    validated = {"validation": study.kind.samples(30, 5), "per_round": 1, "checkpoint": None, "resume": False}
+@for_each_kind(["keras", "pretrained", "scikit-learn, logistic"])
+def test_personalising_changes_no_later_round_or_is_rejected(study: Study) -> None:
+    validated = {"validation": study.kind.samples(30, 5), "checkpoint": None, "resume": False}
+    if study.kind in (KINDS["scikit-learn, logistic"], KINDS["scikit-learn, ridge"]):
+        with pytest.raises(rml.ConfigError, match="has no step for fine-tuning"):
+            study.train(algorithm=FineTuned, **validated)
+        return
     tuned, usual = (study.train(algorithm=each, **validated) for each in (FineTuned, "fedavg"))
     losses = [[each.get("val_loss") for each in run.metrics] for run in (tuned, usual)]
-    rounds = min(map(len, losses))  # a solver may end early
-    assert losses[0][:rounds] == losses[1][:rounds]
+    assert losses[0] == losses[1]

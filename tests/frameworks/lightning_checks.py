@@ -78,12 +78,34 @@ def test_reset_optimizer_clears_the_modules_own_optimiser_also_after_a_resume() 
     assert_same(run.model, fit(Forgetting(), CLIENTS[0], epochs=6))
 
 
-@pytest.mark.parametrize("cls", [mine.OneCycle, mine.WithHooks, mine.MovingAverage])
+@pytest.mark.parametrize("cls", [mine.OneCycle, mine.WithHooks, mine.MovingAverage, mine.CarriesOver])
 def test_personalising_leaves_the_training_of_a_module_alone(cls: Any) -> None:
-    options = {"validation": points(20), "per_round": 1, "rounds": 2}
+    options = {"validation": points(20), "per_round": 1, "rounds": 3}
     tuned, usual = (train_in_order(cls, algorithm=each, **options) for each in (FineTuned, "fedavg"))
     assert [each["val_loss"] for each in tuned.metrics] == [each["val_loss"] for each in usual.metrics]
     assert tuned.result["clients.val_loss.count"] == 2
+
+
+class Annealing(mine.Classifier):
+    def on_train_start(self) -> None:
+        self.net[0].weight.data *= 2
+
+    def configure_optimizers(self) -> Any:
+        optimizer = torch.optim.SGD(self.parameters(), lr=0.3, momentum=0.9)
+        return [optimizer], [torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 3)]
+
+
+class AtPeak(mine.Classifier):
+    def configure_optimizers(self) -> Any:
+        return torch.optim.SGD(self.parameters(), lr=0.3, momentum=0.9)
+
+
+def test_personalising_has_the_peak_rate_of_a_scheduler_that_has_ended() -> None:
+    run = train_in_order(Annealing, CLIENTS[:2], algorithm=FineTuned, test=points(20), validation=points(20))
+    for number, data in enumerate(CLIENTS[:2], 1):
+        expected = AtPeak()
+        expected.load_state_dict(run.model.state_dict())
+        assert_same(run.for_client(f"client{number}").model, fit(expected, data, epochs=2))
 
 
 ACROSS_ROUNDS = [

@@ -85,7 +85,7 @@ class Personalization(LocalTrainer):
             on_device(model),
             self._seeded(),
             _in_fixed_order(data, self._role.ctx.seed),
-            _restoring_unsaved_state(model),
+            _fine_tuning(model),
             _rejecting_unfreezing(model),
             as_client(self._role, data),
             own_steps,
@@ -143,11 +143,10 @@ def _in_fixed_order(data: Any, seed: int) -> Iterator[None]:
         yield
 
 
-def _restoring_unsaved_state(model: Any) -> AbstractContextManager[Any]:
-    """Return a context that undoes the changes of a torch model that its state lacks."""
-    restoring: Callable[[], AbstractContextManager[Any]]
-    restoring = getattr(model, "_restoring_unsaved_state", nullcontext)
-    return restoring()
+def _fine_tuning(model: Any) -> AbstractContextManager[Any]:
+    """Return a context that prepares a torch model, and undoes the changes that its state lacks."""
+    context: Callable[[], AbstractContextManager[Any]] = getattr(model, "_fine_tuning", nullcontext)
+    return context()
 
 
 @contextmanager

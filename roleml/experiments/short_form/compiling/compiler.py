@@ -263,6 +263,12 @@ def _trainer_role(plan: PlanOptions, choices: Choices, decisions: Decisions) -> 
         if not can_reset_optimizer(as_definition(decisions.model.wrapper)):
             raise unknown_optimizer_error("this model")
         trainer["options"] = {**trainer.get("options", {}), "reset_optimizer": True}
+    if decisions.model and "consensus" in decisions.model.arguments and personalizes(choices.algorithm):
+        raise option_error(
+            "algorithm",
+            "fine-tunes before each test, but this linear model trains with a solver for the rows of all "
+            "clients, which has no step for fine-tuning; use SGDClassifier, SGDRegressor or 'mlp'",
+        )
     if plan.rates and decisions.model and trainer["class"] == "epoch" and personalizes(choices.algorithm):
         peak = rate_after_warmup(plan.rates)
         if peak > base_rate(plan.rates):  # the model's optimiser has the lowest rate of the warm-up

@@ -57,6 +57,7 @@ class ClientFit:
         self.progress: dict[str, Any] = {}
         #: True once the module's `on_fit_start` and `on_train_start` have run in this process
         self.has_started = False
+        self.is_fine_tuning = False
         self._live: _LiveObjects | None = None
         self._groups: list[GroupNames] = []
         #: after a resume, the round's weights, which hooks that run for a second time must not change
@@ -78,6 +79,22 @@ class ClientFit:
             self._live = None
             self.progress = progress
 
+    @contextmanager
+    def fine_tuning(self) -> Iterator[None]:
+        """Make the epochs of a block a new fit, whose hooks for the start do not change the weights.
+
+        The caller then loads the earlier `progress`, which continues as after a resume.
+        """
+        self._live = None
+        self.progress = {}
+        self.has_started = False
+        self.is_fine_tuning = True
+        try:
+            yield
+        finally:
+            self.has_started = False
+            self.is_fine_tuning = False
+
     def forget_optimizer_state(self) -> None:
         """Clear the state of the live optimisers, and their saved states. Schedulers continue."""
         held = [value for value in leaves(vars(self._module)) if isinstance(value, Optimizer)]
@@ -98,7 +115,7 @@ class ClientFit:
             load_callback_states(callbacks, self.progress)
         elif live is not None and self.epoch < self._max_epochs:
             trainer.fit_loop.max_epochs = live.max_epochs
-        elif live is None and self.progress:
+        elif live is None and (self.progress or self.is_fine_tuning):
             self._weights = deep_copy(module.state_dict())
         restore_counters(trainer, self.progress)
 
@@ -108,6 +125,8 @@ class ClientFit:
             if trainer.current_epoch == self.epoch:
                 if live is None and self.progress:
                     self._restore_training(trainer, modes)
+                elif live is None and self.is_fine_tuning:
+                    self._restore_weights()
                 if self.progress and not self.restarts_each_epoch:
                     self._continue_loop(trainer)
                 contexts.enter_context(around_steps)
@@ -188,8 +207,7 @@ class ClientFit:
         if self.restarts_each_epoch:
             restore_optimizers(trainer, progress)
             return
-        module.load_state_dict(self._weights, strict=False)
-        self._weights = None
+        self._restore_weights()
         frozen = set(progress["frozen"])
         for name, weight in module.named_parameters():
             weight.requires_grad_(name not in frozen)
@@ -202,6 +220,11 @@ class ClientFit:
         for name, held in held_objects(trainer).items():
             if name in progress["held"]:
                 held.load_state_dict(progress["held"][name])
+
+    def _restore_weights(self) -> None:
+        """Undo the changes that the hooks for a repeated start have made to the weights."""
+        self._module.load_state_dict(self._weights, strict=False)
+        self._weights = None
 
     def _continue_loop(self, trainer: Any) -> None:
         """Restore what a new `fit` has reset: the count of batches, the last metrics, and the gradients."""

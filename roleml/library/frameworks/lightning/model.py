@@ -287,6 +287,8 @@ class LightningModel(ModuleModel):
     @contextmanager
     def _adjusted_steps(self, trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
         """Apply an epoch's options and the algorithm to a trainer's optimisers, within the context."""
+        if self._client_fit.is_fine_tuning and (peak := _highest_rate(trainer.optimizers)):
+            options = {"lr": peak, **options}
         with _adjusted(trainer, options), ExitStack() as undo:
             if "lr" in options and not self._client_fit.restarts_each_epoch:
                 for held in held_objects(trainer).values():
@@ -502,14 +504,10 @@ class LightningModel(ModuleModel):
         self._client_fit.forget_optimizer_state()
 
     @contextmanager
-    def _restoring_unsaved_state(self) -> Iterator[None]:
-        """Also let the hooks for the start run again, if they have first run within the block."""
-        has_started = self._client_fit.has_started
-        try:
-            with super()._restoring_unsaved_state():
-                yield
-        finally:
-            self._client_fit.has_started = has_started
+    def _fine_tuning(self) -> Iterator[None]:
+        """Also begin a new fit at the schedulers' peak, so that the client's past epochs have no effect."""
+        with self._client_fit.fine_tuning(), super()._fine_tuning():
+            yield
 
     def _optimizer_and_average_tensors(self) -> Iterator[torch.Tensor]:
         """Yield the state tensors of the module's optimisers, which an idle client can free."""

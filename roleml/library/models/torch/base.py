@@ -125,8 +125,8 @@ class SimpleTorchModel(FreeableModel, ABC):
                 clear_optimizer(optimizer)
 
     @contextmanager
-    def _restoring_unsaved_state(self) -> Iterator[None]:
-        """Restore what `state_dict` lacks after a block: gradients, frozen flags and the layers' modes."""
+    def _fine_tuning(self) -> Iterator[None]:
+        """After a fine-tuning, restore what `state_dict` lacks: gradients, frozen flags and layers' modes."""
         weights = [(weight, weight.requires_grad, weight.grad) for weight in self._module.parameters()]
         modes = {layer: layer.training for layer in self._module.modules()}
         self._module.zero_grad()
