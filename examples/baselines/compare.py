@@ -206,7 +206,7 @@ class Study:
         name = f"{method.name}, {describe(trial)}, seed {seed}" + (", counted" if must_count else "")
         output = self.folder / "runs" / re.sub(r"[^\w.+]", "-", name.replace(", ", "_"))
         code = digest_of_code(method.type, self.options.get("model"))
-        key = {"method": method.type, "trial": repr(trial), "code": code}
+        key = {"method": method.type, "trial": repr(method.options(trial)), "code": code}
         key |= {"data": self.digest_of_data, "RoleML version": roleml_version()}
         if (output / SCORES).exists():
             stored = json.loads((output / SCORES).read_text(encoding="utf-8"))
@@ -272,7 +272,7 @@ def with_decay(lr: float, decay: Any) -> Any:
 
 
 def digest_of_code(*names: Any) -> str:
-    """Return a digest of the files that define some classes and their bases, except those of RoleML."""
+    """Return a digest of the files that define some classes, and of your own files that these import."""
     modules = set()
     for name in names:
         if re.fullmatch(r"\w+(\.\w+)+", str(name)):
@@ -282,10 +282,8 @@ def digest_of_code(*names: Any) -> str:
                 continue
             modules |= {getattr(each, "__module__", "") for each in getattr(found, "__mro__", [found])}
     digest = hashlib.sha256()
-    for module in sorted(modules):
-        file = getattr(sys.modules.get(module), "__file__", None)
-        if file and module.partition(".")[0] not in ("roleml", "torch"):
-            digest.update(Path(file).read_bytes())
+    for file in importlib.import_module("source_files").source_files(modules):
+        digest.update(file.read_bytes())
     return digest.hexdigest()
 
 
@@ -346,6 +344,8 @@ def cell(row: Row, title: str) -> str:
     if title not in row.values:
         return "" if row.values else "failed"
     mean, deviation = row.values[title]
+    if "GFLOP" in title and mean < 1:
+        return f"{mean:.2g}"
     return f"{mean:.1f} ± {deviation:.1f}" if deviation and "%" in title else f"{mean:.1f}"
 
 

@@ -301,6 +301,21 @@ class Net(nn.Module):
 """
 
 
+@pytest.mark.parametrize("statement", ["import helper", "from helper import PASSES"])
+def test_a_change_in_an_imported_file_repeats_only_its_method(statement: str, done: Any) -> None:
+    Path("mine.py").write_text(f"{statement}\n{OWN_METHODS}", encoding="utf-8")
+    Path("helper.py").write_text("from constants import PASSES\n", encoding="utf-8")
+    for passes, repeated in ((1, ["mine.Same", "fedavg"]), (1, []), (4, ["mine.Same"])):
+        Path("constants.py").write_text(f"PASSES = {passes}\n", encoding="utf-8")
+        done.clear()
+        assert compare.main(["--add", "mine.Same", "--only", "FedAvg", *ONE_RATE, *SMALL]) == 0
+        assert [options["algorithm"] for options, _ in done] == repeated
+
+
+def test_little_work_keeps_its_digits() -> None:
+    assert compare.cell(compare.Row("small", {}, {WORK: (0.0123, 0.0)}), WORK) == "0.012"
+
+
 def test_the_work_is_empty_if_a_layer_with_weights_is_not_counted() -> None:
     Path("recurrent.py").write_text(RECURRENT, encoding="utf-8")
     assert compare.main(["--only", "FedAvg", *ONE_RATE, *SMALL, "--set", "model=recurrent.Net"]) == 0
