@@ -93,8 +93,11 @@ def _is_range(value: Any) -> bool:
 
 
 def _is_bound(value: Any) -> bool:
-    """Return True for a number, or an open end of a range. YAML reads `inf` as a string."""
-    return isinstance(value, int | float | None) or str(value).lower().lstrip("+-") in ("inf", "infinity")
+    """Return True for a number, an open end, or a text such as `inf`, `LOW` or `0..5` that is not a path."""
+    if isinstance(value, str):
+        looks_like_bound = re.fullmatch(r"(?i)[-+]?(inf|infinity|low|high|\d[-+.\d]*)", value)
+        return bool(looks_like_bound) and not os.path.exists(value)
+    return isinstance(value, int | float | None)
 
 
 def _value(text: str) -> Any:

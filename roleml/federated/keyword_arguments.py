@@ -65,7 +65,7 @@ class TrainKeywords(TypedDict, total=False):
     """sgd, adam, adamw, a class, or {type: sgd, options: {momentum: 0.9}}; by default sgd, and adamw for a
     pretrained model."""
     reset_optimizer: bool | None
-    """begin each round with a new optimiser, without momentum; by default, clients keep its state."""
+    """begin each round with a new optimiser, without momentum; by default, only 'mlp' does that."""
     lr: Number | str | Sequence[float] | Mapping[Any, Any] | Callable[[int], float] | None
     """the learning rate, or a schedule such as {0: 0.1, 20: 0.01} or {type: cosine, options: {start: 0.1,
     warmup: 5}}; by default the model's own rate, such as 0.2 for mlp; for a model without one, 0.05 with

@@ -172,7 +172,7 @@ class Training(DataOptions):
     reset_optimizer: Annotated[
         bool | None,
         Option(
-            "begin each round with a new optimiser, without momentum; by default, clients keep its state",
+            "begin each round with a new optimiser, without momentum; by default, only 'mlp' does that",
             group=HelpGroup.ROUNDS,
         ),
     ] = None
