@@ -25,7 +25,7 @@ def are_copies(windows: WindowSource, positions: Array) -> Array:
 
 
 def is_in_written_order(written: Array) -> bool:
-    """Return True if the positions of rows, listed as they were written, mostly rise, as those of a log."""
+    """Return True if the positions of rows, listed as they were written, mostly rise, as in a log."""
     return bool(np.count_nonzero(np.diff(written) > 0) >= _RISING_SHARE * (len(written) - 1))
 
 

@@ -55,7 +55,7 @@ def cut_windows(source: Source, options: DataOptions, *, for_prediction: bool = 
         windows.warnings += warnings_on_reset_clocks(windows)
     _check_repeated_times(windows, options)
     if options.resample:
-        windows = resample(windows, options)
+        windows = resample(windows, options, for_prediction=for_prediction)
     steps = find_breaks(windows, options)
     if options.resample and not for_prediction:
         require_mostly_filled(windows, steps.is_gap, options.resample)

@@ -65,7 +65,7 @@ def follows_written_order(windows: WindowSource, span: slice) -> bool:
 
 
 def last_written_row(windows: WindowSource, span: slice) -> int | None:
-    """Return the position of a series' last written reading, or None if its rows are not those of a log."""
+    """Return the position of a series' last written reading, or None if the series is not a log."""
     written = written_order(windows, span)
     if follows_written_order(windows, span):
         return int(written[-1])

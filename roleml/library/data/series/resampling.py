@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from roleml.core.advisories import OptionalSearch
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.rare_values import ChangedRows, Replacement, number_replacements
 from roleml.library.data.common.reader_tools import Array
@@ -65,7 +66,7 @@ def step_length(windows: WindowSource, resample: str | float) -> float:
     return resample
 
 
-def resample(readings: WindowSource, options: DataOptions) -> WindowSource:
+def resample(readings: WindowSource, options: DataOptions, *, for_prediction: bool) -> WindowSource:
     """Return sorted readings as one row for each step. A hole of up to `GAP_STEPS` steps gets empty rows."""
     assert options.resample is not None
     step = step_length(readings, options.resample)
@@ -94,8 +95,10 @@ def resample(readings: WindowSource, options: DataOptions) -> WindowSource:
     steps.times = times
     steps.row_parts = parts
     steps.is_empty = is_empty
-    steps.overlaps = np.zeros(len(grid), np.int32)
-    steps.overlaps[layout.filled] = np.add.reduceat(find_overlaps(readings), layout.first, dtype=np.int32)
+    if for_prediction:
+        steps.overlaps = np.zeros(len(grid), int)
+        with OptionalSearch("the clocks"):
+            steps.overlaps[layout.filled] = np.add.reduceat(find_overlaps(readings), layout.first, dtype=int)
     return steps
 
 

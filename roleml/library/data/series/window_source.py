@@ -47,7 +47,7 @@ class WindowSource(TableSource):
     untimed_ends: Mapping[int, int] | None = None
     #: with `resample`, True at the position of each step without a reading
     is_empty: Array | None = None
-    #: with `resample`, how often readings from before and after a setback of the clock alternate in each step
+    #: for `predict` with `resample`, the count of `find_overlaps` in each step
     overlaps: Array | None = None
     #: True for a window that may only train, since one of its targets is interpolated
     has_invented_target: Array | None = None

@@ -13,6 +13,7 @@ from itertools import islice
 
 import numpy as np
 
+from roleml.core.advisories import OptionalSearch
 from roleml.library.data.common.options import ReadOptions, listed
 from roleml.library.data.common.reader_tools import Array, Piece
 from roleml.library.data.common.strings import key_of
@@ -102,9 +103,11 @@ def _ends_of_logs(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid] |
         if not found:
             return None
         grids |= zip(oldest_first, found, strict=True)
-        unplaced = [at for at in log if _was_written_without_clock(pieces[at], previews[at])]
-        for grid in (grids[at] for at in unplaced if len(unplaced) < len(log)):
-            grid.selection = grid.selection and replace(grid.selection, is_unplaced=True)
+        with OptionalSearch("the files of a log"):
+            unplaced = [grids[at] for at in log if _was_written_without_clock(pieces[at], previews[at])]
+            if len(unplaced) < len(log):
+                for grid in unplaced:
+                    grid.selection = grid.selection and replace(grid.selection, is_unplaced=True)
     return [grids[at] for at in range(len(pieces))]
 
 
