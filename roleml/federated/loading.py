@@ -61,7 +61,8 @@ def load(
         trust_code: import `model` and `reader` from the modules beside a delivered model. A site only
             stores those that it trusts. Never set this for a folder that somebody else has given you.
         reference: for a model without labels, rows of a device's normal operation, from which it gets its
-            scales and its threshold. A site has measured these for a delivered model.
+            scales and its threshold. A site has measured these for a delivered model. After
+            `calibrate: series`, it only needs the series that were never calibrated.
         threshold: the anomaly score above which a sample is flagged, in place of the measured one.
         options: your own `transforms` and `reader`; and `delimiter`, `sheet` and the like, if new tables
             differ.
@@ -95,10 +96,11 @@ def load(
         predictor = predictor_of(
             model_folder, description, model, model_args, device=device, client_weights=weights, **options
         )
+    calibrates_series = value_at(description, "options", "calibrate") == "series"
+    if reconstructs and (reference is None or calibrates_series):
+        predictor.calibrations = calibrations_in(folder, None if client is None else str(client))
     if reference is not None:
         predictor.calibrate(reference)
-    elif reconstructs:
-        predictor.calibrations = calibrations_in(folder, None if client is None else str(client))
     predictor.threshold = threshold
     return predictor
 

@@ -124,15 +124,20 @@ def _latest_without_overlap(ends: Array, horizon: int) -> Array:
 def _threshold_lines(calibrations: dict[str, Calibration]) -> list[Line]:
     """Return a note that states the clients' thresholds, if they have any."""
     stated = [calibrations[OWN]] if OWN in calibrations else list(calibrations.values())
+    has_series = any(each.series for each in stated)
+    if has_series:
+        stated = [each for client in stated for each in client.series.values()]
     thresholds = sorted(each.threshold for each in stated if each.threshold is not None)
     if not thresholds:
         return []
     amount = " to ".join(dict.fromkeys(map(format_number, (thresholds[0], thresholds[-1]))))
     owner = "the" if OWN in calibrations else "each client's own"
+    if has_series:
+        owner = "each series' own"
     splits = " or ".join(sorted({"training" if each.split == "train" else each.split for each in stated}))
     origin = f"the {stated[0].quantile:g} quantile of {owner} {splits} scores"
     text = f"a sample is an anomaly if its score (the mean squared reconstruction error) exceeds {amount}"
     if " to " in amount:
-        text += ", depending on the client"
+        text += f", depending on the {'series' if has_series else 'client'}"
     remedy = "to change it, set 'anomaly_quantile' for training, or 'threshold' for predictions"
     return [("note", f"{text}. This threshold is {origin}; {remedy}")]

@@ -157,12 +157,13 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
         "learning without labels",
         {"data": "s.csv", "target": False, "reconstruct": True, "anomalies": "odd", "anomaly_quantile": 0.9},
     ),
+    ("calibrate", {"data": "s.csv", "target": False, "window": 3, "series": "file", "calibrate": "series"}),
     ("deliver_as", {"fleet": {"deliver_as": "wear"}}),
     ("open runs", {"per_round": 2, "fleet": {"open": True}}),
     ("open runs", {"per_round": 2, "fleet": {"open": True, "draw_seed": -1}}),  # only the hub needs the key
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = {"resample", "latest", "bad_lines", "personalize_copy", "reset_optimizer"}
+UNRELEASED: set[str] = {"resample", "latest", "bad_lines", "calibrate", "personalize_copy", "reset_optimizer"}
 RELEASE_1_1_0 = "5bfe1437"
 #: the features of `REFUSED` that 1.1.0 lacks
 NEW_IN_1_2_0 = {

@@ -28,7 +28,8 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.named import UNSAVED
 
 #: the stored options of data that describe today's files and batches, and not a model's preprocessing
-_OF_THE_RUN = {*OF_FILES, "batch_size", "anomaly_quantile", "by", "latest"} - {"rename", "missing", "valid"}
+_OF_THE_RUN = {*OF_FILES, "batch_size", "anomaly_quantile", "calibrate", "by", "latest"}
+_OF_THE_RUN -= {"rename", "missing", "valid"}
 #: the keys of a schema that describe the labels
 _OF_LABELS = ("task", "classes", "target")
 
@@ -114,11 +115,14 @@ def _other_task(study: Study, in_use: DeliveredModel) -> str:
     if not ModelChoice(description["model"]["class"], description["model"]["arguments"]).predicts_labels:
         return "that model has no prediction for each label"
     old = Schema.of(description["schema"])
-    new = Schema.of(_test_reading(study)["schema"])
+    reading = _test_reading(study)
+    new = Schema.of(reading["schema"])
     if old.reconstructs != new.reconstructs:
         return "only one of them has learnt without labels"
     if old.reconstructs and (_input_names(old), old.window) != (_input_names(new), new.window):
         return "that model reconstructs other columns, or windows of another length"
+    if (description["options"].get("calibrate") == "series") != (reading.get("calibrate") == "series"):
+        return "only one of them has 'calibrate: series', so their errors have other scales"
     if list(map(key_of, old.target)) != list(map(key_of, new.target)):
         return f"that model predicts {some(old.target) or 'other labels'}"
     if old.task != new.task:

@@ -74,6 +74,7 @@ def needed_features(
         "answers and messages": any(map(_reads_conversations, readings_in(roles))),
         "windows": any(options.get("window") for options in readings_in(roles)),
         **{name: any(name in options for options in readings_in(roles)) for name in LOG_OPTIONS},
+        "calibrate": any(options.get("calibrate") for options in readings_in(roles)),
         "learning without labels": any(map(_learns_without_labels, roles)),
         "nesterov": _sets_nesterov_of_fedavgm(config),
         "weights": has_weights,

@@ -180,7 +180,7 @@ class Preparation:
         `resample`, its rows are the steps.
         """
         samples = self.apply_reader(list(samples) if isinstance(samples, Iterator) else samples)
-        options = replace(self.options_for_new_samples(), horizon=None, stride=None)
+        options = replace(self.options_for_new_samples(), horizon=None, stride=None, calibrate=None)
         if _is_matrix(samples):
             return self._as_table(samples), replace(options, series=None, resample=None)
         trained = self.options

@@ -24,6 +24,7 @@ from roleml.library.data.series.division import divide_windows
 from roleml.library.data.series.forecasts import Forecasts
 from roleml.library.data.series.options import check_schema
 from roleml.library.data.series.reconstruction import (
+    SHARED_SCALES,
     ScaledByOwner,
     measure_own_scales,
     read_marks,
@@ -32,7 +33,7 @@ from roleml.library.data.series.reconstruction import (
 from roleml.library.data.series.schemas import series_schema
 from roleml.library.data.series.timeline import spans
 from roleml.library.data.series.usual_steps import UsualSteps
-from roleml.library.data.series.window_source import WindowSource, places_in_files
+from roleml.library.data.series.window_source import NamedSeries, WindowSource, places_in_files
 from roleml.library.data.splits.holdout import group_keys
 from roleml.library.data.splits.parts import Parts
 from roleml.library.data.splits.sample_hashes import checksum
@@ -105,8 +106,10 @@ class SeriesData(Data):
         #: the `read_marks` of all samples, or None without the option `anomalies`
         self.marks = None if column is None else read_marks(table, column)
         #: the results of `own_inputs`, and the owner of each sample. All copies of these data share both.
-        self._own_inputs: dict[int | None, list[Input]] = {}
+        self._own_inputs: dict[tuple[int | None, str | None], list[Input]] = {}
         self._owners = self._number_owners() if options.reconstructs else None
+        if self._series_share_scales_unasked():
+            self.warnings.append(SHARED_SCALES)
 
     def _read_targets(self) -> Targets:
         if self.options.horizon or self.options.reconstructs:
@@ -235,25 +238,75 @@ class SeriesData(Data):
             owners[self.source.owners == name] = number
         return owners
 
-    def own_inputs(self, owner: int | None) -> list[Input]:
+    def _series_share_scales_unasked(self) -> bool:
+        """Return True if several series get one calibration, and `calibrate` does not say that they shall."""
+        if self._owners is None or self.options.series is None or self.options.calibrate is not None:
+            return False
+        assert isinstance(self.source, WindowSource)
+        samples = self.parts.indices("all")
+        series = self.source.named_series.numbers[samples]
+        # If RoleML has divided the data, `predict` uses one calibration for all clients.
+        owners = self._owners[samples] if self.parts.natural else np.zeros_like(series)
+        pairs = np.unique(np.column_stack([owners, series]), axis=0)
+        return len(pairs) > len(np.unique(owners))
+
+    @property
+    def calibrated_series(self) -> NamedSeries | None:
+        """The series that have their own scales and thresholds, or None if the clients have them."""
+        if self.options.calibrate != "series":
+            return None
+        assert isinstance(self.source, WindowSource)
+        return self.source.named_series
+
+    def of_series(self, indices: Array, series: str | None) -> Array:
+        """Return the samples among `indices` that belong to one of the `calibrated_series`, or all."""
+        if series is None:
+            return indices
+        assert self.calibrated_series is not None
+        names, numbers = self.calibrated_series
+        return np.asarray(indices[numbers[indices] == names.index(series)])
+
+    def own_inputs(self, owner: int | None, series: str | None = None) -> list[Input]:
         """Return the input columns with the scales of a client's training rows, or of all with None.
 
         The numbers after those of `clients` stand for the clients that are held out, with all their rows.
+        With `series`, only the rows of that one among the `calibrated_series` count.
         """
-        if owner not in self._own_inputs:
+        if (owner, series) not in self._own_inputs:
             if owner is None or owner < len(self.clients):
                 indices = self.indices("train", owner)
             else:
                 indices = np.intersect1d(self.indices("all"), np.flatnonzero(self._owners == owner))
+            indices = self.of_series(indices, series)
             if not len(indices):
-                indices = self.indices("all")
-            self._own_inputs[owner] = measure_own_scales(self.source, self.schema.inputs, indices)
-        return self._own_inputs[owner]
+                indices = self.of_series(self._samples_instead_of_training(owner, series), series)
+            self._own_inputs[owner, series] = measure_own_scales(self.source, self.schema.inputs, indices)
+        return self._own_inputs[owner, series]
+
+    def _samples_instead_of_training(self, owner: int | None, series: str | None) -> Array:
+        """Return the samples that give the scales for a client, or its series, without training samples."""
+        if series is None:
+            return self.indices("all")
+        if self.parts.natural:  # the series of other clients are other machines
+            return self.parts.indices("all", owner)
+        training = self.parts.indices("train")
+        return training if len(self.of_series(training, series)) else self.parts.indices("all")
 
     def own_reader(self, part: str, owner: int | None) -> Take:
         """Return a function that reads samples of a split with the scales of `own_inputs`."""
-        take = self.source.encoder(replace(self.schema, inputs=self.own_inputs(owner)), self.options)
+        if self.calibrated_series is None:
+            return self._scaled_reader(part, owner, None)
+        names, numbers = self.calibrated_series
+        return ScaledByOwner(
+            numbers, lambda number: self._scaled_reader(part, owner, names[number]), self.schema.shape
+        )
+
+    def _scaled_reader(self, part: str, owner: int | None, series: str | None) -> Take:
+        schema = replace(self.schema, inputs=self.own_inputs(owner, series))
+        take = self.source.encoder(schema, self.options)
         counted = self._counted(part, owner if owner is not None and owner < len(self.clients) else None)
+        # A value that is usual in another series would stand out after this one's scaling.
+        counted = self.of_series(counted, series)
         return self.source.without_rare_values(take, counted) if len(counted) else take
 
     def _reader_of_all_owners(self, part: str) -> Take:

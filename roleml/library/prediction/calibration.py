@@ -1,4 +1,4 @@
-"""A client's own scales and threshold, with which a model of reconstruction flags anomalies.
+"""The own scales and threshold of a client or a series, with which a reconstruction flags anomalies.
 
 They describe that client's data, so no message has them. A simulation stores its clients' calibrations in the
 run's folder, and a site stores its own beside the model.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +16,10 @@ import numpy as np
 
 from roleml.library.data.common.reader_tools import blocks
 from roleml.library.data.common.schema import Schema
+from roleml.library.data.common.strings import some
 from roleml.library.data.series.reconstruction import anomaly_scores
 from roleml.library.data.series_data import SeriesData
+from roleml.library.data.tables.group_columns import group_name
 from roleml.library.models.arrays import as_array
 from roleml.library.models.turns import on_device
 from roleml.shared.replacing import replace_text
@@ -27,7 +29,10 @@ CALIBRATION = "calibration.json"
 DEFAULT_QUANTILE = 0.99
 #: the name in place of a client's if the data have a single owner, as at a site
 OWN = ""
+MEASURE_OWN = "pass rows of its normal operation as federated.load(..., reference=...) or --reference"
 _FORMAT = 1
+#: the format with `Calibration.series`, which earlier releases must refuse
+_FORMAT_WITH_SERIES = 2
 
 
 @dataclass(frozen=True)
@@ -44,12 +49,34 @@ class Calibration:
     split: str
     #: True if the threshold belongs to the client's personal model
     is_personal: bool = False
+    #: With `calibrate: series`, the calibration of each series by its name. The client then has no scales
+    #: and no threshold of its own.
+    series: Mapping[str, Calibration] = field(default_factory=dict)
 
     @staticmethod
     def measure(model: Any, data: SeriesData, client: int | None = None) -> Calibration:
         """Measure a client's samples, or all with None. Without a validation set, use the training set."""
-        split = "validation" if data.size("validation", client) else "train"
-        indices = data.indices(split, client)
+        if data.calibrated_series is None:
+            return Calibration._measure_one(model, data, client, None)
+        names, numbers = data.calibrated_series
+        trained = [names[number] for number in np.unique(numbers[data.indices("train", client)]).tolist()]
+        by_series = {name: Calibration._measure_one(model, data, client, name) for name in trained}
+        return Calibration.of_several(by_series)
+
+    @staticmethod
+    def of_several(by_series: Mapping[str, Calibration]) -> Calibration:
+        """Return the calibration of a client that has these series, of which there is at least one."""
+        first = next(iter(by_series.values()))
+        samples = sum(each.samples for each in by_series.values())
+        return Calibration({}, None, first.quantile, samples, first.split, series=by_series)
+
+    @staticmethod
+    def _measure_one(model: Any, data: SeriesData, client: int | None, series: str | None) -> Calibration:
+        split = "validation"
+        indices = data.of_series(data.indices(split, client), series)
+        if not len(indices):
+            split = "train"
+            indices = data.of_series(data.indices(split, client), series)
         quantile = data.options.anomaly_quantile or DEFAULT_QUANTILE
         threshold = None
         if has_scores(model):
@@ -57,9 +84,32 @@ class Calibration:
             with on_device(model):
                 scores = [anomaly_scores(as_array(model.scores(x)), x) for x in batches]
             threshold = float(np.quantile(np.concatenate(scores), quantile))
-        measured = (column for column in data.own_inputs(client) if column.kind in ("number", "date"))
+        inputs = data.own_inputs(client, series)
+        measured = (column for column in inputs if column.kind in ("number", "date"))
         scales = {column.name: [column.mean, column.std] for column in measured}
         return Calibration(scales, threshold, quantile, len(indices), split)
+
+    def for_series(self, name: str | None) -> Calibration:
+        """Return the calibration for the rows of a series. Without a name, there must be only one.
+
+        Raises:
+            ValueError: each series has its own calibration, and this one has none.
+        """
+        if not self.series:
+            return self
+        if name is None and len(self.series) == 1:
+            return next(iter(self.series.values()))
+        if name is None:
+            raise ValueError(
+                f"each series has its own scaling and threshold; name one of {some(self.series)}"
+            )
+        found = self.series.get(name) or self.series.get(group_name(name))
+        if found is None:
+            raise ValueError(
+                f"the series {name!r} was never calibrated; {MEASURE_OWN}. The model has scales and "
+                f"thresholds for {some(self.series)}"
+            )
+        return found
 
     def applied_to(self, schema: Schema) -> Schema:
         """Return the schema of a reconstruction with these scales."""
@@ -76,10 +126,36 @@ def has_scores(model: Any) -> bool:
     return hasattr(model, "scores") and bool(getattr(model, "has_scores", True))
 
 
+def with_reference(by_client: Mapping[str, Calibration], measured: Calibration) -> dict[str, Calibration]:
+    """Return the calibrations after a reference was `measured`. The series that it lacks keep theirs."""
+    if not measured.series:
+        return {OWN: measured}
+    clients = {OWN: by_client[OWN]} if OWN in by_client else by_client
+    kept: dict[str, Calibration] = {}
+    if len(clients) == 1:  # with several, a name may stand for several machines
+        kept |= next(iter(clients.values())).series
+    return {OWN: Calibration.of_several({**kept, **measured.series})}
+
+
 def write_calibrations(folder: Path, by_client: Mapping[str, Calibration]) -> None:
     """Store calibrations beside a model, by the names of their clients."""
-    clients = {name: asdict(each) for name, each in by_client.items()}
-    replace_text(folder / CALIBRATION, json.dumps({"format": _FORMAT, "clients": clients}, indent=1) + "\n")
+    has_series = any(each.series for each in by_client.values())
+    content = {
+        "format": _FORMAT_WITH_SERIES if has_series else _FORMAT,
+        "clients": {
+            name: asdict(each, dict_factory=_without_empty_series) for name, each in by_client.items()
+        },
+    }
+    replace_text(folder / CALIBRATION, json.dumps(content, indent=1) + "\n")
+
+
+def _without_empty_series(items: list[tuple[str, Any]]) -> dict[str, Any]:
+    return {key: value for key, value in items if key != "series" or value}
+
+
+def _restore(stored: Mapping[str, Any]) -> Calibration:
+    series = {name: _restore(each) for name, each in stored.get("series", {}).items()}
+    return Calibration(**{**stored, "series": series})
 
 
 def read_calibrations(folder: Path) -> dict[str, Calibration]:
@@ -89,8 +165,8 @@ def read_calibrations(folder: Path) -> dict[str, Calibration]:
         return {}
     try:
         stored = json.loads(file.read_bytes())
-        if stored["format"] <= _FORMAT:
-            return {name: Calibration(**each) for name, each in stored["clients"].items()}
+        if stored["format"] <= _FORMAT_WITH_SERIES:
+            return {name: _restore(each) for name, each in stored["clients"].items()}
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise ValueError(f"{file} is damaged; delete it, and pass your own data as 'reference'") from error
     raise ValueError(f"{file} is from a later version of RoleML; upgrade this one")

@@ -25,7 +25,7 @@ from roleml.library.data.series.reconstruction import anomaly_scores
 from roleml.library.data.series_data import SeriesData
 from roleml.library.models.arrays import as_array, as_labels
 from roleml.library.models.turns import keep_on_device
-from roleml.library.prediction.calibration import OWN, Calibration, has_scores
+from roleml.library.prediction.calibration import Calibration, has_scores, with_reference
 from roleml.library.prediction.client_weights import WHERE_SITES_KEEP_MODELS
 from roleml.library.prediction.row_names import cells_by_row, numbers_of_good_rows
 from roleml.library.prediction.sample_order import follows_order_of_samples
@@ -48,7 +48,10 @@ class Predictor:
     """
 
     calibrations: Mapping[str, Calibration] = MappingProxyType({})
-    """For a model of reconstruction, each client's `scales` and `threshold` by its name."""
+    """For a model of reconstruction, each client's `scales` and `threshold` by its name.
+
+    After `calibrate: series`, these are in a client's `series`, by their names.
+    """
     threshold: float | None = None
     """The score above which `predict` flags an anomaly. By default, each client has its own."""
 
@@ -210,6 +213,7 @@ class Predictor:
         """Measure a device's own scales and threshold, which `predict` then uses for all rows.
 
         `reference` has rows of its normal operation. 70% give the scales, and 30% the threshold.
+        After `calibrate: series`, each series in these rows is measured, and the others keep their values.
 
         Raises:
             TypeError: the model has not learnt to reconstruct its inputs.
@@ -221,11 +225,16 @@ class Predictor:
         options = replace(options, by=None, validation=0.3, clients=None)
         if options.group is not None and options.series is None:  # a device may have a single group
             options = replace(options, group=None, series=options.group)
+        if options.series is not None:
+            options = replace(options, calibrate=preparation.options.calibrate)
         data = read(rows, **vars(options))
         assert isinstance(data, SeriesData)
         if data.lacking_columns:
             raise ValueError(data.lacking_columns)
-        self.calibrations = {OWN: self.measure_calibration(data)}
+        measured = self.measure_calibration(data)
+        if options.series == "file" and len(measured.series) == 1:  # later rows are in other files
+            measured = measured.for_series(None)
+        self.calibrations = with_reference(self.calibrations, measured)
 
     def measure_calibration(self, data: SeriesData) -> Calibration:
         """Return the scales of a training set, and this model's threshold on the validation set."""

@@ -52,7 +52,7 @@ MODEL_FILE = "model.json"
 _OF_DATA = (
     *NEW_DATA,
     *"columns text files size grey pixel_range scale_pixels normalize batch_size raw".split(),
-    *("window", "horizon", "anomaly_quantile"),
+    *("window", "horizon", "anomaly_quantile", "calibrate"),
 )
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
-from pathlib import PurePath
 from typing import Any
 
 import numpy as np
@@ -14,12 +13,11 @@ from roleml.library.data.common.reader_tools import LEFT_OUT, Array, blocks
 from roleml.library.data.common.strings import some
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.series.reconstruction import ScaledByOwner
-from roleml.library.data.series.window_source import WindowSource, places_in_files
-from roleml.library.prediction.calibration import OWN, Calibration
+from roleml.library.data.series.window_source import WindowSource, file_stems, places_in_files
+from roleml.library.prediction.calibration import MEASURE_OWN, OWN, Calibration
 
 _EPOCH = datetime.fromisoformat("1970-01-01")
 _NAME_CLIENT = "run.for_client(NAME), federated.load(..., client=NAME) or --client NAME"
-_MEASURE_OWN = "pass rows of its normal operation as federated.load(..., reference=...) or --reference"
 
 
 class NewSeries:
@@ -38,7 +36,9 @@ class NewSeries:
         self._calibrations = list(calibrations.values())
         self._take: Take
         if preparation.schema.reconstructs:
-            self._owners = self._choose_calibrations(list(calibrations))
+            self._owners = self._choose_clients(list(calibrations))
+            if any(each.series for each in self._calibrations):
+                self._calibrations, self._owners = self._choose_series()
             self._take = ScaledByOwner(self._owners, self._calibrated_reader, preparation.schema.shape)
         else:
             self._take = preparation.checked_encoder(self._source)
@@ -48,7 +48,7 @@ class NewSeries:
         return ((indices, self._take(indices)) for indices in blocks(self._indices, size))
 
     def thresholds(self, indices: Array) -> list[float | None]:
-        """Return the threshold of each sample's client."""
+        """Return the threshold of each sample's client or series."""
         return [self._calibrations[owner].threshold for owner in self._owners[indices].tolist()]
 
     def places(self, indices: Array) -> list[dict[str, Any]]:
@@ -67,27 +67,43 @@ class NewSeries:
         schema = self._calibrations[owner].applied_to(self._preparation.schema)
         return self._preparation.checked_encoder(self._source, schema)
 
-    def _choose_calibrations(self, clients: list[str]) -> Array:
+    def _choose_clients(self, clients: list[str]) -> Array:
         """Return each sample's place among the `clients`. The rows name their client, or their file does."""
         source = self._source
         if not clients:
             raise ValueError(
-                f"the model needs a device's own scaling and threshold; {_MEASURE_OWN}. For a simulated "
+                f"the model needs a device's own scaling and threshold; {MEASURE_OWN}. For a simulated "
                 f"client, name it, as in {_NAME_CLIENT}"
             )
         if len(clients) == 1 or OWN in clients:
             return np.full(len(source.parts), clients.index(OWN) if OWN in clients else 0)
         numbers = {name: number for number, name in enumerate(clients)}
-        stems = [PurePath(grid.name.removesuffix(".gz")).stem for grid in source.table.grids]
+        stems = file_stems(source)
         files, _ = places_in_files(source, np.arange(len(source.parts)))
         names = (owner or stems[file] for owner, file in zip(source.owners, files, strict=True))
         owners = np.array([numbers.get(name, -1) for name in names])
         if (owners[self._indices] < 0).any():
             raise ValueError(
                 f"each client has its own scaling and threshold; name one of {some(clients)}, as in "
-                f"{_NAME_CLIENT}. For another device, {_MEASURE_OWN}"
+                f"{_NAME_CLIENT}. For another device, {MEASURE_OWN}"
             )
         return owners
+
+    def _choose_series(self) -> tuple[list[Calibration], Array]:
+        """Return the calibrations of the series in these rows, and each sample's place among them."""
+        source = self._source
+        assert isinstance(source, WindowSource)
+        names, numbers = source.named_series
+        is_named = bool(source.naming_columns) or self._preparation.options.series == "file"
+        pairs = np.column_stack([self._owners[self._indices], numbers[self._indices]])
+        distinct, places = np.unique(pairs, axis=0, return_inverse=True)
+        calibrations = [
+            self._calibrations[client].for_series(names[number] if is_named else None)
+            for client, number in distinct.tolist()
+        ]
+        owners = np.zeros(len(source.parts), int)
+        owners[self._indices] = places.ravel()
+        return calibrations, owners
 
 
 def _times(source: WindowSource, indices: Array) -> list[Any]:

@@ -206,6 +206,15 @@ class ReadOptions:
             maximum=1,
         ),
     ] = None
+    calibrate: Annotated[
+        Literal["client", "series"] | None,
+        Option(
+            "whether each client or each series has its own scales and anomaly threshold; by default each "
+            "client",
+            group=HelpGroup.SERIES,
+            in_tests="used",
+        ),
+    ] = None
     schema: Annotated[
         dict[str, Any] | None,
         Option(

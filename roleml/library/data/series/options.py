@@ -10,7 +10,7 @@ from roleml.shared.errors import option_error
 #: the options that decide which windows a table has
 WINDOW_OPTIONS = ("window", "horizon", "stride", "series", "resample", "latest")
 #: the options for learning without labels
-_ANOMALY_OPTIONS = ("reconstruct", "anomalies", "anomaly_quantile")
+_ANOMALY_OPTIONS = ("reconstruct", "anomalies", "anomaly_quantile", "calibrate")
 SERIES_OPTIONS = frozenset((*WINDOW_OPTIONS, *_ANOMALY_OPTIONS))
 
 
@@ -26,6 +26,8 @@ def check_series_options(options: DataOptions) -> None:
             raise option_error(name, "has no effect with 'reconstruct: false'; remove one of them")
     if options.window:
         _check_windows(options)
+    if options.calibrate not in (None, "client"):
+        _check_calibration_of_series(options)
     if options.reconstructs:
         _refuse(options, ("task", "classes"), "without labels", unless="regression")
     if options.window or options.reconstructs:
@@ -45,6 +47,19 @@ def _check_windows(options: DataOptions) -> None:
         raise option_error("horizon", "needs a column to forecast; name it as 'target'")
     if options.horizon:
         _refuse(options, ("task", "classes"), "on a forecast, which is a regression", unless="regression")
+
+
+def _check_calibration_of_series(options: DataOptions) -> None:
+    if options.calibrate != "series":
+        raise option_error("calibrate", f"is {options.calibrate!r}; write 'client' or 'series'")
+    if options.group is not None:
+        raise option_error(
+            "calibrate",
+            "needs training rows of each series, and 'group' holds out whole ones; name that column as "
+            "'series' instead",
+        )
+    if options.series is None:
+        raise option_error("calibrate", "needs the column that names each row's series; name it as 'series'")
 
 
 def _refuse(options: DataOptions, names: tuple[str, ...], reason: str, unless: str | None = None) -> None:

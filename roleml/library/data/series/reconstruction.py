@@ -19,6 +19,10 @@ from roleml.shared.errors import option_error
 #: the mark of a sample that is not known to be normal (0) or an anomaly (1)
 UNMARKED = -1
 _MARKS = {"true": 1, "yes": 1, "1": 1, "false": 0, "no": 0, "0": 0}
+SHARED_SCALES = (
+    "several series share their scales and their anomaly threshold, so a fault of a small machine may be "
+    "missed; write 'calibrate: series' to measure each one, or 'calibrate: client' if they are alike"
+)
 
 
 def measure_own_scales(source: TableSource, inputs: Sequence[Input], indices: Array) -> list[Input]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
+from pathlib import PurePath
+from typing import NamedTuple
 
 import numpy as np
 
@@ -15,10 +17,19 @@ from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.strings import name_of
 from roleml.library.data.series.encoding import SortedRows, WindowEncoder
 from roleml.library.data.series.timeline import covered_positions, last_known
+from roleml.library.data.tables.group_columns import group_name
 from roleml.library.data.tables.inputs import Encoder
 from roleml.library.data.tables.reader import target_values
 from roleml.library.data.tables.survey import Style
 from roleml.library.data.tables.table_source import TableSource
+
+
+class NamedSeries(NamedTuple):
+    """The names under which series are calibrated."""
+
+    names: list[str]
+    #: the place in `names` for each position of a `WindowSource`
+    numbers: Array
 
 
 @dataclass(kw_only=True)
@@ -150,6 +161,18 @@ class WindowSource(TableSource):
         ]
         return [names[place] for place in places.tolist()]
 
+    @cached_property
+    def named_series(self) -> NamedSeries:
+        """The series by the values in their column, or else by their files, whatever their clients."""
+        _, first, places = np.unique(self.series, return_index=True, return_inverse=True)
+        if self.naming_columns:
+            names = list(map(group_name, self.column_values(self.naming_columns[-1], first)))
+        else:
+            stems = file_stems(self)
+            names = [stems[file] for file in places_in_files(self, first)[0].tolist()]
+        distinct, numbers = np.unique(names, return_inverse=True)
+        return NamedSeries(distinct.tolist(), numbers.astype(np.int32)[places])
+
 
 def input_rows(source: TableSource, indices: Array) -> Array:
     """Return the table's rows that are inputs of these samples, which are windows or single rows."""
@@ -160,6 +183,11 @@ def places_in_files(source: TableSource, indices: Array) -> tuple[Array, Array]:
     """Return the number of the file of each sample's last row, and that row's number there, both from 0."""
     rows = source.order[indices] if isinstance(source, WindowSource) else indices
     return source.table.places_in_files(rows)
+
+
+def file_stems(source: TableSource) -> list[str]:
+    """Return the name of each file of a table, without its folder and its endings."""
+    return [PurePath(grid.name.removesuffix(".gz")).stem for grid in source.table.grids]
 
 
 def sample_keys(source: TableSource, indices: Array) -> Array:

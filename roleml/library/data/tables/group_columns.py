@@ -106,9 +106,14 @@ def groups_in(table: Table, names: Sequence[str]) -> Array | None:
             return np.asarray(
                 group_keys(None if np.isnan(value) else name_of(value) for value in numbers)[places]
             )
-        canonical = {value: value and _INTEGER_ID.sub(r"\1", value) for value in set(values)}
+        canonical = {value: value and group_name(value) for value in set(values)}
         return group_keys(map(canonical.__getitem__, values))
     return None
+
+
+def group_name(value: object) -> str:
+    """Return the same name for all spellings of a group or series: 7, 7.0 and "007" all give "7"."""
+    return _INTEGER_ID.sub(r"\1", name_of(value))
 
 
 def times_in(table: Table, names: Sequence[str]) -> Array | None:
