@@ -32,7 +32,7 @@ from roleml.shared.garbage import postponing_full_collections
 from roleml.shared.interruptions import Interruption
 from roleml.shared.output import (
     PrintedLines,
-    fitted,
+    print_error,
     showing_progress,
     surviving_its_reader,
     use_utf8_streams,
@@ -185,7 +185,7 @@ def _run(options: argparse.Namespace) -> int:
             code: int = options.run(options)
     except CommandError as error:
         text = f"roleml {options.command}: error: {error}"
-        print(fitted("\n".join([text, *notes(error)]), sys.stderr), file=sys.stderr)
+        print_error("\n".join([text, *notes(error)]))
         return 2
     except (OSError, ModuleNotFoundError) as error:
         return tell(f"roleml {options.command}", error)

@@ -18,6 +18,7 @@ from roleml.core.context import Context
 from roleml.shared.files_in_use import is_in_use
 from roleml.shared.printable import encodable, printable
 from roleml.shared.suggestions import did_you_mean
+from roleml.shared.systemd_journal import with_priority
 from roleml.shared.tracebacks import with_frames
 
 #: The values of an actor's key `log_console_type`.
@@ -52,6 +53,7 @@ _FORMATS: dict[str, str] = {
     "single": "%(asctime)s %(levelname)7s | [%(name)s] %(message)s",
     "shared": "%(asctime)s %(levelname)7s - %(processName)20s | [%(name)s] %(message)s",
 }
+_LEVEL_IN_LINE = re.compile(rf"[0-9-]+ [0-9:,]+ +({'|'.join(_LEVELS)}) [|-] ")
 
 
 class _TextFormatter(logging.Formatter):
@@ -84,6 +86,12 @@ class _JSONFormatter(logging.Formatter):
         elif frames := frames_of(record):
             line["error"] = frames.lstrip("\n")
         return json.dumps(line, default=str)
+
+
+def level_of_line(line: str) -> int | None:
+    """Return the level of the record that a line of the text format begins, or None for any other line."""
+    found = _LEVEL_IN_LINE.match(line)
+    return None if found is None else _LEVELS[found[1]]
 
 
 def frames_of(record: logging.LogRecord) -> str:
@@ -119,7 +127,8 @@ class _Console(Sink):
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            sys.stdout.write(encodable(self.format(record), sys.stdout) + "\n")
+            text = with_priority(self.format(record), record.levelno, sys.stdout)
+            sys.stdout.write(encodable(text, sys.stdout) + "\n")
             sys.stdout.flush()
         except Exception:  # noqa: BLE001  # as in every handler: logging must not break the logging code
             self.handleError(record)

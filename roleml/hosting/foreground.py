@@ -22,7 +22,7 @@ from roleml.hosting.ready_file import present_while
 from roleml.shared.errors import RoleMLError
 from roleml.shared.extras import install_command, missing_extra
 from roleml.shared.interruptions import Interruption, StopSignals
-from roleml.shared.output import fitted
+from roleml.shared.output import print_error
 from roleml.shared.printable import printable
 from roleml.shared.system_errors import explain, require_writable
 from roleml.shared.usage import INTERRUPTED, CommandError, notes
@@ -271,7 +271,7 @@ def exit_code(error: BaseException) -> int:
 def tell(program: str, error: BaseException) -> int:
     """Print the error, and return the exit code for it."""
     text = printable(f"{program}: error: {describe(error)}", indent="")
-    print(fitted("\n".join([text, *notes(error)]), sys.stderr), file=sys.stderr)
+    print_error("\n".join([text, *notes(error)]))
     return exit_code(error)
 
 

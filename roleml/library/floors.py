@@ -23,6 +23,8 @@ FLOORS = "ROLEML_FLOORS"
 LOADER_WORKERS = "ROLEML_LOADER_WORKERS"
 #: The variable that is set in the processes of a submitted run, whose configuration is not their owner's.
 SUBMITTED = "ROLEML_SUBMITTED"
+#: The start of a line from `warn_owner`.
+OWNER_WARNING = "warning, not sent: "
 #: The names of the columns that this process has read. Unlike cells, they may leave a site in errors.
 headings: set[str] = set()
 
@@ -106,7 +108,7 @@ def impose(given: Floors, file: Path) -> None:
 @cache
 def warn_owner(text: str) -> None:
     """Write a warning to the site's own log, once. Unlike a logged warning, it never leaves the site."""
-    sys.stderr.write(f"warning, not sent: {text}\n")
+    sys.stderr.write(f"{OWNER_WARNING}{text}\n")
 
 
 def record_rare_rows() -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from roleml.shared.replacing import replace_text
+from roleml.shared.folder_access import share_like
+from roleml.shared.replacing import replacing
 from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
 
@@ -21,7 +22,9 @@ _MOST_NAMED_MODELS = 10
 
 def set_newest_model(model_folder: Path) -> None:
     """Make a complete model the newest of those in its parent folder."""
-    replace_text(model_folder.parent / NEWEST, f"{model_folder.name}\n")
+    with replacing(model_folder.parent / NEWEST) as draft:
+        draft.write_text(f"{model_folder.name}\n", encoding="utf-8")
+        share_like(model_folder.parent, draft)
 
 
 def newest_model_in(folder: Path) -> Path:

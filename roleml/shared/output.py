@@ -17,6 +17,7 @@ from typing import Any, TextIO, cast
 
 from roleml.shared.posix import has_posix
 from roleml.shared.printable import encodable, printable
+from roleml.shared.systemd_journal import with_priority
 
 NOBODY_READS = 141
 """The exit code that shells report for a program ended by SIGPIPE."""
@@ -87,7 +88,14 @@ class PrintedLines(logging.Handler):
     """A handler that prints messages to standard error, with their control characters escaped."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        sys.stderr.write(f"{printable(self.format(record), indent='')}\n")
+        text = printable(self.format(record), indent="")
+        sys.stderr.write(f"{with_priority(text, record.levelno, sys.stderr)}\n")
+
+
+def print_error(text: str) -> None:
+    """Print the message with which a program ends to standard error."""
+    lines = with_priority(fitted(text, sys.stderr), logging.ERROR, sys.stderr)
+    sys.stderr.write(f"{lines}\n")
 
 
 @contextmanager

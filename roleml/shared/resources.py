@@ -177,3 +177,9 @@ def _read_kernel_file(file: Path) -> str:
         return file.read_text(encoding="utf-8", errors="surrogateescape")
     except OSError:
         return ""
+
+
+def volunteer_for_oom_kill() -> None:
+    """Make Linux end this process and its children before all ordinary ones, when memory runs out."""
+    with suppress(OSError):  # other systems lack the file
+        Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")

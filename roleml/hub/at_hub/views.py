@@ -11,7 +11,17 @@ from roleml.hub.at_hub.schedule import Schedule, sort_naturally
 from roleml.hub.at_hub.site_history import SiteHistory
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.checksums import changed_data_warning
-from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, CheckIn, DeviceView, FleetCounts, RunView
+from roleml.hub.common.messages import (
+    HUB,
+    IDLE_S,
+    OPEN,
+    SLOW_TO_START,
+    Activity,
+    CheckIn,
+    DeviceView,
+    FleetCounts,
+    RunView,
+)
 from roleml.library.caveats import Caveat, CaveatKind, SiteAbsence, merge_caveats
 from roleml.monitoring.problems import Running
 from roleml.shared.units import ago, counted
@@ -39,7 +49,10 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
     for name, activity in _awaited_machines(schedule, ticket).items():
         age_s = now - schedule.members[name].seen if name in schedule.members else 0.0
         absence = _describe_absence(schedule, name, ticket, now)
-        waiting[name] = absence or transfers.get(name) or _describe_work(activity, age_s)
+        work = _describe_work(activity, age_s)
+        if name != HUB and activity.state == "starting" and _seems_to_hang(server):
+            work = SLOW_TO_START
+        waiting[name] = absence or transfers.get(name) or work
         if _seems_to_hang(activity) and not absence and name not in transfers:
             hanging.append(name)
     warnings = []
@@ -196,8 +209,10 @@ def _awaited_machines(schedule: Schedule, ticket: Ticket) -> dict[str, Activity]
         }
     server = schedule.activity(HUB, ticket)
     hub = schedule.members.get(HUB)
-    if hub is None or not hub.works or _seems_to_hang(server):
+    if hub is None or not hub.works:
         return {HUB: server}
+    if _seems_to_hang(server):
+        return _unstarted_sites(schedule, ticket, server) or {HUB: server}
     present = set(schedule.present(ticket))
     found = {}
     for actor, name in schedule.hosts(ticket).items():
@@ -205,6 +220,19 @@ def _awaited_machines(schedule: Schedule, ticket: Ticket) -> dict[str, Activity]
         missing = ticket.waits and (name not in present or activity.state == "starting")
         if missing or actor in server.waits_for or _seems_to_hang(activity):
             found[name] = activity
+    return found
+
+
+def _unstarted_sites(schedule: Schedule, ticket: Ticket, server: Activity) -> dict[str, Activity]:
+    """Return the sites for whose start an idle server may be waiting."""
+    found = {}
+    for name in schedule.hosts(ticket).values():
+        member = schedule.members.get(name)
+        activity = schedule.activity(name, ticket)
+        is_working = member is not None and member.works
+        is_starting = is_working and activity.state == "starting"
+        if is_starting or (not is_working and ticket.waits and server.state == "starting"):
+            found[name] = activity if is_working else Activity()
     return found
 
 

@@ -24,6 +24,7 @@ from roleml.runs.newest_model import TRUSTED_CODE
 from roleml.shared.importing import guard_names
 from roleml.shared.named import UNSAVED
 from roleml.shared.process_tree import end_descendants_with_this_process
+from roleml.shared.resources import volunteer_for_oom_kill
 
 
 def calibrate(folder: Path) -> None:
@@ -59,4 +60,5 @@ def calibrate(folder: Path) -> None:
 
 if __name__ == "__main__":
     end_descendants_with_this_process()
+    volunteer_for_oom_kill()
     calibrate(Path(sys.argv[1]))

@@ -34,6 +34,7 @@ from roleml.runs.newest_model import (
 )
 from roleml.shared.file_names import check_plain_path
 from roleml.shared.files_in_use import delete_file, delete_folder, rename
+from roleml.shared.folder_access import create_shared_folder, share_like
 from roleml.shared.replacing import replace_text, replacing, sync_folder
 from roleml.shared.system_errors import explain
 from roleml.shared.usage import CommandError
@@ -176,12 +177,14 @@ class DeliveredModels:
                     with replacing(folder / name) as draft:
                         shutil.copyfile(draft_folder / name, draft)
             _write_origin(folder, replace(offer, files=files))
+            share_like(folder.parent, folder)
             shutil.rmtree(draft_folder, ignore_errors=True)
             return
         _write_origin(draft_folder, replace(offer, files=files))
-        folder.parent.mkdir(parents=True, exist_ok=True)
+        create_shared_folder(folder.parent)
         if offer.owner not in os.listdir(self._site_folder / DELIVERED):  # the file system ignores the case
             raise OSError(errno.EEXIST, f"the models of another user are in the folder for {offer.owner}")
+        share_like(folder.parent, draft_folder)
         rename(draft_folder, folder)
         for parent in folder.parents[:4]:
             sync_folder(parent)

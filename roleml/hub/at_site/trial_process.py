@@ -31,6 +31,7 @@ from roleml.library.floors import pay_with
 from roleml.library.script_clients.loop import ONE_BATCH
 from roleml.library.script_clients.roles import ScriptTrainer
 from roleml.shared.process_tree import end_descendants_with_this_process
+from roleml.shared.resources import volunteer_for_oom_kill
 from roleml.shared.usage import CommandError
 
 
@@ -114,4 +115,5 @@ def main(folder: Path) -> NoReturn:
 
 
 if __name__ == "__main__":
+    volunteer_for_oom_kill()
     main(Path(sys.argv[1]))

@@ -13,7 +13,7 @@ from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.downloads import RunWarnings
 from roleml.hub.at_user.own_transfers import transfer_interval_s
 from roleml.hub.common.delivery import UNDELIVERABLE
-from roleml.hub.common.messages import OPEN, RunView
+from roleml.hub.common.messages import OPEN, SLOW_TO_START, RunView
 from roleml.hub.common.reasons import display_reason
 from roleml.hub.common.status_text import explain_state, progress_cells
 from roleml.library.caveats import SiteAbsence
@@ -95,12 +95,12 @@ def _status_of(view: RunView) -> object:
     sites: object = (view.present, view.refusals)
     if view.fleet is not None:
         sites = (set(view.refusals.values()), view.fleet.absent.keys() - _PASSING)
-    return (view.state, view.reason, view.hanging, _pauses(view), sites)
+    return (view.state, view.reason, view.hanging, _delays(view), sites)
 
 
-def _pauses(view: RunView) -> dict[str, str]:
-    """Return the paused machines that a run waits for, with their reasons. The hub may be among them."""
-    return {name: why for name, why in view.waiting.items() if why.startswith("paused")}
+def _delays(view: RunView) -> dict[str, str]:
+    """Return the machines that are paused or slow to start, with their reasons. The hub may be among them."""
+    return {name: why for name, why in view.waiting.items() if why.startswith(("paused", SLOW_TO_START))}
 
 
 def _progress_lines(view: RunView, *, explains: bool) -> list[str]:
@@ -108,7 +108,7 @@ def _progress_lines(view: RunView, *, explains: bool) -> list[str]:
     head = "  ".join(filter(None, [view.state, *progress_cells(view), view.batches and f"({view.batches})"]))
     lacks_sites = view.fleet.absent if view.fleet else view.present < len(view.hosts)
     is_unusual = view.reason or view.refusals or view.hanging or lacks_sites
-    if not (explains and (is_unusual or _pauses(view))):
+    if not (explains and (is_unusual or _delays(view))):
         return [head]
     if view.state == "finished":  # its processes end by themselves
         view = replace(view, waiting={}, delivery="")

@@ -12,6 +12,7 @@ from roleml.hub.at_hub.member import SILENT_S
 from roleml.hub.at_hub.schedule import RETURN_S, Schedule
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.views import device_views, run_view
+from roleml.hub.at_user.watching import _progress_lines
 from roleml.hub.common.messages import HUB, Activity, CheckIn, SiteDescription, from_mapping
 from roleml.hub.common.status_text import explain_state
 from roleml.hub.execution.activity import next_activity
@@ -211,6 +212,24 @@ def test_a_hanging_training_is_told_apart_from_a_long_one(fleet: Fleet) -> None:
         "waiting for lab2 (seems to hang: trainer.train has been idle for 10 min)",
         "waiting for lab10 (offline for 40 s)",
     ]
+
+
+def test_a_server_that_waits_for_a_site_to_start_does_not_hang(fleet: Fleet) -> None:
+    ticket = fleet.add(3)
+    fleet.after()
+    idle = Activity("starting", handler="coordinator.run", for_s=80, idle_s=80)
+    fleet.tell(HUB, parts={ticket.token: idle})
+    fleet.tell("lab1", parts={ticket.token: Activity("running")})
+    fleet.tell("lab2", parts={ticket.token: Activity("starting")})
+    fleet.leave("lab10")
+    fleet.after()
+    view = run_view(fleet, ticket, fleet.now)
+    assert (view.hanging, view.waiting.keys()) == ([], {"lab2", "lab10"})
+    assert "waiting for lab2 (its process is slow to start)" in _progress_lines(view, explains=True)
+    fleet.tell("lab2", parts={ticket.token: Activity("running")})
+    fleet.tell(HUB, parts={ticket.token: replace(idle, state="running")})
+    fleet.after()
+    assert run_view(fleet, ticket, fleet.now).hanging == [HUB]
 
 
 def test_messages_of_other_versions_are_read_and_wrong_ones_are_not() -> None:

@@ -5,6 +5,9 @@ from __future__ import annotations
 import errno
 import hashlib
 import json
+import os
+import struct
+import subprocess
 import time
 from dataclasses import replace
 from itertools import permutations
@@ -69,6 +72,76 @@ def test_a_hub_that_was_set_up_again_wins_over_models_from_the_future(tmp_path):
     store(tmp_path, offer_of(1, submitted=now))
     store(tmp_path, offer_of(2, submitted=now + 1))
     assert (newest(tmp_path), kept(tmp_path)) == (2, [1, 2, 41])
+
+
+@pytest.fixture
+def _umask_of_the_service():
+    before = os.umask(0o077)
+    yield
+    os.umask(before)
+
+
+def modes(folder):
+    """Return the modes of the folders below a folder, and those of the files."""
+    paths = [each for each in folder.rglob("*") if ".drafts" not in each.parts]
+    return [
+        {each.stat().st_mode & 0o777 for each in paths if each.is_dir() == kind} for kind in (True, False)
+    ]
+
+
+@pytest.mark.posix
+@pytest.mark.usefixtures("_umask_of_the_service")
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [("u+r", [0o700, 0o600]), ("g+rX", [0o750, 0o640]), ("a+rX", [0o755, 0o644])],
+)
+def test_the_access_that_an_owner_has_given_lasts(tmp_path, given, expected):
+    store(tmp_path, offer_of(1))
+    subprocess.run(["chmod", "-R", given, tmp_path / "delivered"], check=True)
+    for offer in (offer_of(2), offer_of(3, name="other"), offer_of(4, owner="bob"), offer_of(1)):
+        store(tmp_path, offer)
+    assert modes(tmp_path / "delivered") == [{mode} for mode in expected]
+
+
+@pytest.mark.posix
+@pytest.mark.usefixtures("_umask_of_the_service")
+def test_new_models_get_the_group_of_their_folder(tmp_path, monkeypatch, caplog):
+    store(tmp_path, offer_of(1))
+    folder = delivered_folder(tmp_path, "alice", "wear")
+    group = 4321 if os.geteuid() == 0 else max(os.getgroups())
+    os.chown(folder, -1, group)
+    folder.chmod(0o750)
+    store(tmp_path, offer_of(2))
+    model = newest_model_in(folder)
+    assert {each.stat().st_gid for each in (folder / NEWEST, model, *model.iterdir())} == {group}
+
+    def refuse(*_):
+        raise PermissionError
+
+    monkeypatch.setattr(os, "chown", refuse)
+    store(tmp_path, offer_of(3))
+    assert newest(tmp_path) == 3
+    is_own_group = group == os.getegid()
+    assert ("not in the folder's group" in caplog.text) != is_own_group
+    assert bool(newest_model_in(folder).stat().st_mode & 0o070) == is_own_group
+
+
+@pytest.mark.posix
+@pytest.mark.usefixtures("_umask_of_the_service")
+def test_new_models_get_the_access_list_of_their_folder(tmp_path):
+    def access_list(owner, user, mask):
+        """Encode a list in which only the owner and the user 4321 have rights."""
+        entries = [(1, owner, -1), (2, user, 4321), (4, 0, -1), (16, mask, -1), (32, 0, -1)]
+        return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *each) for each in entries)
+
+    store(tmp_path, offer_of(1))
+    folder = delivered_folder(tmp_path, "alice", "wear")
+    os.setxattr(folder, "system.posix_acl_access", access_list(7, 5, 5))
+    store(tmp_path, offer_of(2))
+    model = newest_model_in(folder)
+    assert os.getxattr(model, "system.posix_acl_access") == access_list(7, 5, 5)
+    for file in (folder / NEWEST, model / "model.npz"):
+        assert os.getxattr(file, "system.posix_acl_access") == access_list(6, 5, 4)
 
 
 def test_an_old_model_that_cannot_be_deleted_causes_only_a_warning(tmp_path, monkeypatch, caplog):

@@ -157,6 +157,22 @@ def test_the_last_whole_report_counts_and_other_output_is_logged(
     assert logged == ["run 1 of alice has the process 0", "run 1 | a", "run 1 | b"]
 
 
+def test_the_output_of_a_process_keeps_its_levels(machine: Machine, caplog: pytest.LogCaptureFixture) -> None:
+    machine.begin(ONE)
+    caplog.set_level(logging.INFO, "roleml.hub")
+    caplog.clear()
+    levels = {
+        "2027-01-03 02:00:00,123 WARNING | [roleml.data] rows were dropped": "WARNING",
+        "a line that says ERROR | in passing": "INFO",
+        "2027-01-03 02:00:01,000   ERROR | [roleml.role] it failed": "ERROR",
+        "    with a second line": "ERROR",
+        "warning, not sent: a rare class": "WARNING",
+        "Traceback (most recent call last):": "ERROR",
+    }
+    machine.started[0].print("\n".join(levels).encode())
+    assert [each.levelname for each in caplog.records] == list(levels.values())
+
+
 @pytest.mark.parametrize(
     ("state", "silent_s", "idle_s"), [("running", 5, 2), ("running", 6, 8), ("starting", 6, 2)]
 )
