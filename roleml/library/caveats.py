@@ -185,12 +185,13 @@ _TEXTS = {
     ),
     CaveatKind.RARE_ROWS_LEFT_OUT: (
         "the privacy rule 'min_count' of {sites} dropped the classes that have very few rows at a site, so "
-        "the scores do not cover these rows"
+        "the model may have been trained without the rows of a rare class, and may be biased. The scores do "
+        "not cover the dropped rows"
     ),
     CaveatKind.RARE_ROWS_MAY_BE_MISSING: (
-        "the test set may be incomplete: the privacy rule 'min_count' of {sites} leaves out any class that "
-        "has very few rows at a site, and sites do not reveal whether they dropped any, so the scores may "
-        "lack rows of rare classes"
+        "the model may have been trained without the rows of a rare class, and may be biased: the privacy "
+        "rule 'min_count' of {sites} leaves out any class that has very few rows at a site, and sites do not "
+        "reveal whether they dropped any. The scores may also lack such rows"
     ),
     CaveatKind.WORSE_THAN_BASELINE: (
         "the model scores clearly worse than a trivial baseline, such as a constant prediction. Unless it "

@@ -171,8 +171,15 @@ class Data:
         has_classes = self.targets.task == "classification" and self.targets.y.ndim == 1
         classes = self.targets.y if has_classes else None
         if part == "all":
-            return apply_min_count(indices, part, classes, indices)
-        return apply_min_count(indices, part, classes, self.parts.indices("train", client))
+            return apply_min_count(indices, part, classes, [indices])
+        train = self.parts.indices("train", client)
+        if part == "test" and self._is_split_in_time:  # a machine's first failure is only in its latest rows
+            return apply_min_count(indices, part, classes, [train, indices])
+        return apply_min_count(indices, part, classes, [train])
+
+    @property
+    def _is_split_in_time(self) -> bool:
+        return self.source.times is not None
 
     def _assigned_indices(self, part: str, client: int | str | None) -> Array:
         """Return the result of `indices` before a site's rules."""

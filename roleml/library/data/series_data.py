@@ -121,6 +121,12 @@ class SeriesData(Data):
             return divide_windows(self.source, self.targets, options)
         return super()._parts_for(options)
 
+    @property
+    def _is_split_in_time(self) -> bool:
+        if isinstance(self.source, WindowSource):  # each window ends at a row of its own, which has its label
+            return self.options.group is None
+        return super()._is_split_in_time
+
     def _assigned_indices(self, part: str, client: int | str | None) -> Array:
         indices = super()._assigned_indices(part, client)
         invented = self.source.has_invented_target if isinstance(self.source, WindowSource) else None

@@ -107,6 +107,45 @@ def test_no_weight_describes_the_only_patient_with_a_flag(sites: Sites) -> None:
     assert np.ravel(predicted)[0] == pytest.approx(np.polyval(line, 61), abs=0.05)
 
 
+@pytest.mark.parametrize("window", [None, 1])
+def test_the_test_of_a_split_by_time_counts_the_first_failure_of_a_machine(sites: Sites, window: Any) -> None:
+    hours = np.arange(200)
+    ages = 30 + hours * 37 % 60
+    labels = {"north": ages > 60, "south": hours >= 170}
+    for name in NAMES:
+        rows = zip(hours, ages, np.where(labels[name], "yes", "no"), strict=True)
+        lines = [",".join(map(str, row)) for row in rows]
+        (sites.folder / f"{name}.csv").write_text("\n".join(["hour,age,readmitted", *lines]))
+    columns = schema() | ({"window": 1, "shape": [1, 1]} if window else {})
+    seen = sites.run(network_run(schema=columns, time_column="hour", window=window), SAFE_RULES)
+    assert MAY_LACK_ROWS in caveats_of(seen, sites)
+    latest = [{"hour": hour, "age": ages[hour]} for hour in range(160, 200)]
+    is_flagged = np.array(federated.load(seen.folder).predict(latest)) == "yes"
+    confusion = np.zeros((2, 2), int)
+    for is_worn in labels.values():
+        np.add.at(confusion, (is_worn[160:].astype(int), is_flagged.astype(int)), 1)
+    assert Run.read(seen.folder).result["clients.test_confusion"] == confusion.tolist()
+
+
+def test_the_caveat_warns_of_the_bias_from_the_dropped_cases_of_a_small_clinic(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cells = ("0,no", "0,yes", "1,no", "1,yes")
+    for name, counts in {"north": (90, 9, 10, 5), "south": (10, 0, 20, 4)}.items():
+        (sites.folder / f"{name}.csv").write_text("\n".join(["drug,bled", *np.repeat(cells, counts)]))
+    monkeypatch.delenv("ROLEML_KEYS")
+    columns = schema(target="bled", drug="number")
+    columns["inputs"][0] |= {"mean": 0.0, "std": 1.0}
+    model = {"model": "sklearn.linear_model.LogisticRegression", "model_args": {"C": 1e6}}
+    run = network_run(**model, schema=columns, updates=None, rounds=30, validation=0, test=0)
+    seen = sites.run(run, {"min_count": 5})
+    odds_ratio = math.exp(federated.load(seen.folder).model.coef_[0, 0])
+    assert odds_ratio == pytest.approx((5 / 30) / (9 / 100), abs=0.02)  # all rows have 9 cases with the drug
+    warning = "the model may have been trained without the rows of a rare class, and may be biased"
+    assert any(warning in str(caveat) for caveat in caveats_of(seen, sites))
+    assert warning in str(MAY_LACK_ROWS)  # as with a secure sum
+
+
 def write_rare_outcome(sites: Sites, outcome: int) -> None:
     """Write two tables in which only the oldest patient of north has the outcome."""
     for name in NAMES:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -68,6 +69,61 @@ def test_a_class_with_too_few_rows_for_training_is_left_out_with_a_warning(
     assert data.size("train") == kept
     assert data.size("test") == (10 if rare == 4 else 19)
     assert ("leaves out the rows of rare classes" in capsys.readouterr().err) == (rare == 4)
+
+
+def machine_log(worn: Iterable[int]) -> tuple[Path, np.ndarray]:
+    """Write 200 rows, of which 140 train and 20 validate in a split by time. Also return their labels."""
+    rows = np.arange(200)
+    labels = np.where(np.isin(rows, list(worn)), "worn", np.where(rows % 3, "fine", "idle"))
+    return table(hour=rows, heat=rows + 0.5, unit=rows // 10, label=labels), labels
+
+
+@pytest.mark.parametrize(
+    "worn", [range(196, 200), range(195, 200), range(137, 200), range(145, 164), [*range(5), 150, 199]]
+)
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"group": "unit"}, {"window": 3}, {"window": 3, "time_column": None}, {"window": 1, "stride": 2}],
+)
+def test_a_split_by_time_tests_a_class_that_is_frequent_only_in_its_test_set(
+    impose: Impose, worn: Iterable[int], options: dict[str, Any]
+) -> None:
+    path, labels = machine_log(worn)
+    reading = {"time_column": "hour", "columns": ["heat"], "normalize": False, **options}
+
+    def last_rows(part: str) -> list[int]:
+        x, _ = read(path, **reading).arrays(part)
+        return x.reshape(len(x), -1)[:, -1].astype(int).tolist()
+
+    rows = {part: last_rows(part) for part in ("train", "validation", "test")}
+    assert max(rows["train"]) < min(rows["validation"]) < 160 <= min(rows["test"])
+    counts = {part: Counter(labels[rows[part]]) for part in rows}
+    impose(min_count=5, least_rows=5)
+    for part in rows:
+        frequent = {label for label, count in counts["train"].items() if count >= 5}
+        if part == "test":
+            frequent |= {label for label, count in counts["test"].items() if count >= 5}
+        expected = [row for row in rows[part] if labels[row] in frequent]
+        assert read(path, **reading).size(part) == (len(expected) if len(expected) >= 5 else 0)
+        if len(expected) >= 5:
+            assert last_rows(part) == expected
+
+
+@pytest.mark.parametrize("options", [{}, {"group": "unit"}, {"group": "unit", "window": 2}])
+def test_a_random_split_does_not_test_a_class_that_it_cannot_train_on(
+    impose: Impose, options: dict[str, Any]
+) -> None:
+    reading = {"columns": ["heat"], "validation": 0, "test": 0.7, **options}
+    for unit in range(20):  # find a worn unit that falls into the test set
+        path, _ = machine_log([5, *range(10 * unit, 10 * unit + 10)])
+        data = read(path, **reading)
+        worn = data.schema.classes.index("worn")
+        if list(data.arrays("train")[1]).count(worn) < 5 <= list(data.arrays("test")[1]).count(worn):
+            break
+    else:
+        pytest.fail("each worn unit is in the training set")
+    impose(min_count=5, least_rows=5)
+    assert worn not in read(path, **reading).arrays("test")[1]
 
 
 @pytest.mark.parametrize("part", ["train", "all"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -48,20 +49,20 @@ def counted_indices(parts: Parts, part: str, client: int | str | None, indices: 
     return indices if part in ("train", "all") else parts.indices("all", client)
 
 
-def apply_min_count(indices: Array, part: str, labels: Array | None, train: Array) -> Array:
+def apply_min_count(indices: Array, part: str, labels: Array | None, counted: Sequence[Array]) -> Array:
     """Filter the sample `indices` of the split `part` by the site's privacy rule `min_count`.
 
-    `labels` has the class of every sample, or is None if there are no classes. A class with too few rows
-    among the training indices `train` is left out, since its gradient is the mean of these rows. A
-    validation or test split that is too small becomes empty.
+    `labels` has the class of every sample, or is None if there are no classes. A class stays only if it has
+    enough rows among one of the `counted` sets of indices, since a gradient or a score is a mean of its
+    rows. A validation or test split that is too small becomes empty.
 
     Raises:
         ValueError: too few rows are left for training.
     """
     site = floors()
     if labels is not None:
-        train_classes, counts = np.unique(labels[train], return_counts=True)
-        kept = indices[np.isin(labels[indices], train_classes[counts >= site.least_rows])]
+        frequent = np.concatenate([_frequent_classes(labels[each]) for each in counted])
+        kept = indices[np.isin(labels[indices], frequent)]
         if len(kept) < len(indices):
             record_rare_rows()
         indices = kept
@@ -71,3 +72,8 @@ def apply_min_count(indices: Array, part: str, labels: Array | None, train: Arra
         warn_once(logger, f"its rule 'min_count' leaves out the split {part!r}, which has too few rows")
         return indices[:0]
     return indices
+
+
+def _frequent_classes(labels: Array) -> Array:
+    classes, counts = np.unique(labels, return_counts=True)
+    return np.asarray(classes[counts >= floors().least_rows])
