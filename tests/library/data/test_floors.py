@@ -99,11 +99,11 @@ def test_a_split_by_time_tests_a_class_that_is_frequent_only_in_its_test_set(
     assert max(rows["train"]) < min(rows["validation"]) < 160 <= min(rows["test"])
     counts = {part: Counter(labels[rows[part]]) for part in rows}
     impose(min_count=5, least_rows=5)
-    for part in rows:
+    for part, all_rows in rows.items():
         frequent = {label for label, count in counts["train"].items() if count >= 5}
         if part == "test":
             frequent |= {label for label, count in counts["test"].items() if count >= 5}
-        expected = [row for row in rows[part] if labels[row] in frequent]
+        expected = [row for row in all_rows if labels[row] in frequent]
         assert read(path, **reading).size(part) == (len(expected) if len(expected) >= 5 else 0)
         if len(expected) >= 5:
             assert last_rows(part) == expected
