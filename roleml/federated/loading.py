@@ -17,6 +17,7 @@ from roleml.library.prediction.calibration import OWN, Calibration, read_calibra
 from roleml.library.prediction.client_weights import clients_file, read_client_weights
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import needs_model, predictor_of
+from roleml.runs.ended_alarms import recently_ended_alarms
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
 from roleml.runs.newest_model import TRUSTED_CODE, check_delivered_path, newest_model_in
@@ -101,6 +102,8 @@ def load(
         predictor.calibrations = calibrations_in(folder, None if client is None else str(client))
     if reference is not None:
         predictor.calibrate(reference)
+    elif reconstructs and threshold is None:
+        predictor._ended_alarms = recently_ended_alarms(folder)
     predictor.threshold = threshold
     return predictor
 

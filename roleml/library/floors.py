@@ -137,6 +137,21 @@ def _read(file: str) -> Floors:
     return Floors(**json.loads(Path(file).read_text(encoding="utf-8"))) if file else Floors()
 
 
+_on_lost_readings: Callable[[list[str]], object] | None = None
+
+
+def listen_for_lost_readings(listener: Callable[[list[str]], object] | None) -> None:
+    """Let a site take the calls of `report_lost_readings` in this process."""
+    global _on_lost_readings
+    _on_lost_readings = listener
+
+
+def report_lost_readings(columns: list[str]) -> None:
+    """Tell the site which columns of a table lack their latest readings. Its rules say who learns that."""
+    if _on_lost_readings is not None:
+        _on_lost_readings(columns)
+
+
 _payer: Callable[[float, float | None, int], bool] | None = None
 
 

@@ -163,6 +163,7 @@ def device_views(
                 offline_s=None if member.online else max(now - member.seen, 0.0),
                 unapproved_runs=[each.number for each in visible_runs if each.token in told.unapproved],
                 has_other_key_rule=name in left_out,
+                data_problems=told.data_problems,
             )
         )
     return views
@@ -193,6 +194,7 @@ def with_history(
     return replace(
         view,
         models=[each for each in models if may_see(each.owner)],
+        data_problems=[each for each in view.data_problems if may_see(each.owner)],
         last_trained=max(trained, key=lambda each: each.run, default=None),
         last_failure=max(failures, key=lambda each: (not each.is_resolved, each.run), default=None),
     )

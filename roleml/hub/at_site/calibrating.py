@@ -1,16 +1,19 @@
 """A site's measurement of its own scales and threshold, for a delivered model that flags anomalies.
 
 It reads the site's data and may run the submitter's code. So it has a process of its own, with the site's
-rules and sandbox and without a login for the broker: see `calibration_process.py`.
+rules and sandbox and without a login for the broker: see `calibration_process.py`. That process
+also compares the site's present alarms under the new model and under the one in use.
 """
 
 from __future__ import annotations
 
+import logging
 import shutil
 import tempfile
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from pathlib import Path
 
 from roleml.hub.at_site.trial import run_without_broker
@@ -19,21 +22,30 @@ from roleml.hub.common.untrusted_files import read_beginning
 from roleml.hub.execution.job import Job
 from roleml.hub.execution.sandbox.readiness import CANNOT_START, sandbox_obstacle
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.runs.ended_alarms import ENDED_ALARMS, recently_ended_alarms, write_ended_alarms
 from roleml.runs.folder import CALIBRATION
 from roleml.runs.newest_model import TRUSTED_CODE
+from roleml.shared.printable import printable
+from roleml.shared.replacing import replace_text
+
+logger = logging.getLogger("roleml.hub")
 
 _MOST_BYTES = 16 << 20
+#: the folder of the process that has a copy of the model in use
+IN_USE = "in-use"
 
 
 class Calibrating:
     """One measurement, which runs beside the site's check-ins."""
 
-    def __init__(self, site_folder: Path, login_files: Sequence[str]) -> None:
+    def __init__(self, site_folder: Path, login_files: Sequence[str], in_use: Path | None) -> None:
+        """`in_use` is the folder of the calibrated model that the new one is to replace, if there is one."""
         self._trials = site_folder.absolute() / "trials"
         self._login_files = login_files
-        #: the text of the file `CALIBRATION`, or "" if only the owner can build the model. It raises
-        #: OSError or ValueError after a failure, whose text is only for the owner.
-        self.result: Future[str] = Future()
+        self._in_use = in_use
+        #: the texts of `CALIBRATION` and `ENDED_ALARMS` by these names, as far as the process has written
+        #: them. It raises OSError or ValueError after a failure, whose text is only for the owner.
+        self.result: Future[dict[str, str]] = Future()
 
     def start(
         self, draft: Path, run: Assignment, settings: DeviceSettings, trusted_code: Mapping[str, bytes] | None
@@ -41,6 +53,25 @@ class Calibrating:
         """Measure for the model in `draft`. `trusted_code` is None unless the site trusts the run."""
         arguments = (draft, run, settings, trusted_code)
         threading.Thread(target=self._run, args=arguments, name="roleml-calibration", daemon=True).start()
+
+    def store(self, draft: Path, model_name: str) -> None:
+        """Add the finished measurement to a model's draft. Raise ValueError if the model cannot be used."""
+        error = self.result.exception()
+        if error is not None:  # its text may describe the data, so the hub does not get it
+            text = f"{model_name} cannot measure this site's data: {error}"
+            logger.warning("%s", printable(text, indent="  "))
+            if not (draft / CALIBRATION).exists():
+                raise ValueError("its scales and threshold cannot be measured; the site's log says why")
+        texts = {} if error is not None else self.result.result()
+        for name, text in texts.items():
+            replace_text(draft / name, text)
+        if not (draft / CALIBRATION).exists():
+            text = "%s is a Python object; pass it to federated.load, with a 'reference'"
+            logger.info(text, printable(model_name))
+        elif self._in_use is not None and ENDED_ALARMS not in texts:
+            text = "%s may end present alarms: it could not be compared with the model in use"
+            logger.warning(text, printable(model_name))
+            write_ended_alarms(draft, recently_ended_alarms(self._in_use))
 
     def _run(
         self, draft: Path, run: Assignment, settings: DeviceSettings, trusted_code: Mapping[str, bytes] | None
@@ -53,6 +84,11 @@ class Calibrating:
             with tempfile.TemporaryDirectory(dir=self._trials, ignore_cleanup_errors=True) as name:
                 folder = Path(name)
                 _copy_inputs(draft, trusted_code, folder)
+                if self._in_use is not None:
+                    with suppress(OSError):  # a damaged model must not block its successor
+                        shutil.copytree(
+                            self._in_use, folder / IN_USE, ignore=shutil.ignore_patterns(TRUSTED_CODE)
+                        )
                 job = Job(
                     Assignment(run.number, run.owner, "trial"),
                     settings.without_login(),
@@ -62,9 +98,9 @@ class Calibrating:
                 has_worked, output = run_without_broker(module, job, folder, self._login_files)
                 if not has_worked:
                     raise ValueError(output)
-                file = folder / CALIBRATION
-                text = read_beginning(file, _MOST_BYTES) if file.exists() else ""
-            self.result.set_result(text)
+                written = [name for name in (CALIBRATION, ENDED_ALARMS) if (folder / name).exists()]
+                texts = {name: read_beginning(folder / name, _MOST_BYTES) for name in written}
+            self.result.set_result(texts)
         except Exception as error:  # noqa: BLE001  # the thread ends here, and the receiver reports it
             self.result.set_exception(error)
 
@@ -73,7 +109,7 @@ def _copy_inputs(draft: Path, trusted_code: Mapping[str, bytes] | None, folder: 
     """Fill the folder of the process with copies, so that it cannot change the model that is stored."""
     (folder / "results").mkdir()
     for file in draft.iterdir():
-        if file.is_file() and file.name != CALIBRATION:
+        if file.is_file() and file.name != ENDED_ALARMS:
             shutil.copy(file, folder)
     if trusted_code is not None:
         (folder / TRUSTED_CODE).mkdir()

@@ -23,6 +23,7 @@ from roleml.hub.common.delivery import SUBMISSION, WEIGHT_FILES, Offer, OfferedF
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.library.conductor.fleet import check_model_name
+from roleml.runs.ended_alarms import ENDED_ALARMS
 from roleml.runs.folder import CALIBRATION, PREDICTOR
 from roleml.runs.newest_model import (
     DELIVERED,
@@ -90,6 +91,12 @@ class DeliveredModels:
     def key_in_use(self, offer: Offer) -> str:
         """Return the key of the model that predicts under an offer's submitter and name, or an empty text."""
         return key_in_use_in(self.folder_of(offer).parent)
+
+    def calibrated_predecessor(self, offer: Offer) -> Path | None:
+        """Return the folder of the model in use that an offer would replace, if it has a threshold."""
+        key = self.key_in_use(offer)
+        folder = self.folder_of(offer).parent / key
+        return folder if key not in ("", offer.key) and (folder / CALIBRATION).exists() else None
 
     def is_stored(self, offer: Offer) -> bool:
         """Return True if the site has accepted this very offer. `roleml deliver` makes a new one.
@@ -172,7 +179,7 @@ class DeliveredModels:
         draft_folder = self._drafts / offer.key
         self._correct_future_times(offer)
         if is_replacement:
-            for name in (*files, CALIBRATION):
+            for name in (*files, CALIBRATION, ENDED_ALARMS):
                 if (draft_folder / name).exists():
                     with replacing(folder / name) as draft:
                         shutil.copyfile(draft_folder / name, draft)

@@ -6,7 +6,7 @@ import json
 import logging
 import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from roleml.core.role.base import Role
@@ -28,6 +28,7 @@ from roleml.hub.common.delivery import (
 from roleml.hub.common.messages import CHUNK_BYTES, HUB_ROLE, Assignment
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import MOST_BYTES, Submission
+from roleml.hub.site_rules.data_problems import log_ended_alarms
 from roleml.hub.site_rules.policy import judge_run
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
@@ -35,7 +36,6 @@ from roleml.runs.folder import CALIBRATION, PREDICTOR
 from roleml.shared.build import version_with_commit
 from roleml.shared.collections.nested import value_at
 from roleml.shared.printable import printable
-from roleml.shared.replacing import replace_text
 from roleml.shared.system_errors import explain
 from roleml.shared.units import size
 from roleml.shared.usage import CommandError
@@ -182,6 +182,8 @@ class ModelReceiver:
             folder = self._models.folder_of(offer)
             logger.info("the model of run %d of %s is in %s", offer.number, offer.owner, folder)
         self._models.update_newest(offer)
+        if is_new:
+            log_ended_alarms(self._record.folder)
         return Receipt(STORED)
 
     def _complete(self, incoming: _Incoming, settings: DeviceSettings) -> bool:
@@ -200,32 +202,30 @@ class ModelReceiver:
         if not (isinstance(description, dict) and names_same_code(description, submitted)):
             raise ValueError(f"{PREDICTOR} describes a different model from the run's")
         is_trusted = self._record.trusts_code(incoming.run, incoming.submission, incoming.judged)
-        is_calibrated = self._models.draft_of(incoming.offer, CALIBRATION).exists()
-        if value_at(description, "schema", "reconstructs") and not is_calibrated:
-            if incoming.calibrating is None:
-                incoming.calibrating = Calibrating(self._record.folder, self._login_files)
-                draft = self._models.draft_of(incoming.offer, PREDICTOR).parent
-                incoming.calibrating.start(draft, incoming.run, settings, study.files if is_trusted else None)
-            if not incoming.calibrating.result.done():
-                return False
-            self._store_calibration(incoming.offer, incoming.calibrating)
-        self._models.complete(incoming.offer, study.files if is_trusted else {})
+        trusted_code = study.files if is_trusted else None
+        flags_anomalies = value_at(description, "schema", "reconstructs")
+        if flags_anomalies and not self._calibrate(incoming, settings, trusted_code):
+            return False
+        self._models.complete(incoming.offer, trusted_code or {})
         return True
 
-    def _store_calibration(self, offer: Offer, calibrating: Calibrating) -> None:
-        """Add a finished measurement to a model's draft. Raise ValueError if it has failed."""
-        about = f"the model of run {offer.number} of {offer.owner}"
-        error = calibrating.result.exception()
-        if error is not None:  # its text may describe the data, so the hub does not get it
-            logger.warning("%s", printable(f"{about} cannot measure this site's data: {error}", indent="  "))
-            raise ValueError("its scales and threshold cannot be measured; the site's log says why")
-        text = calibrating.result.result()
-        if text:
-            replace_text(self._models.draft_of(offer, CALIBRATION), text)
-        else:
-            logger.info(
-                "%s is a Python object; pass it to federated.load, with a 'reference'", printable(about)
-            )
+    def _calibrate(
+        self, incoming: _Incoming, settings: DeviceSettings, trusted_code: Mapping[str, bytes] | None
+    ) -> bool:
+        """Start or finish the measurement for a model that flags anomalies. Return True once it has ended."""
+        draft = self._models.draft_of(incoming.offer, PREDICTOR).parent
+        if incoming.calibrating is None:
+            in_use = self._models.calibrated_predecessor(incoming.offer)
+            if in_use is None and (draft / CALIBRATION).exists():
+                return True
+            incoming.calibrating = Calibrating(self._record.folder, self._login_files, in_use)
+            incoming.calibrating.start(draft, incoming.run, settings, trusted_code)
+        if not incoming.calibrating.result.done():
+            return False
+        incoming.calibrating.store(
+            draft, f"the model of run {incoming.offer.number} of {incoming.offer.owner}"
+        )
+        return True
 
     def _verdict(self, incoming: _Incoming, settings: DeviceSettings) -> str | None:
         """Return the reason for a refusal, an empty text for an accepted model, or None until approval."""

@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from roleml.hub.common.messages import OUTSIDE_HOURS, DeviceView
-from roleml.hub.common.status_text import MOST_SITES, abbreviate_names, align_columns, failure_cause
+from roleml.hub.common.status_text import (
+    MOST_SITES,
+    abbreviate_names,
+    align_columns,
+    describe_data_problem,
+    failure_cause,
+)
 from roleml.shared.units import counted
 
 #: the most different problems of one kind that a large fleet's summary names
@@ -14,6 +20,7 @@ MOST_PROBLEMS = 5
 _KINDS = {
     "failure": "other failures or refusals",
     "model": "other reasons for a missing model",
+    "data": "other problems with their data",
     "pause": "paused for other reasons",
     "setup": "other problems with their setup",
     "approval": "other runs are waiting for their owners' approval",
@@ -34,6 +41,7 @@ def _problems_of(device: DeviceView) -> list[tuple[str, str]]:
         for model in device.models
         if model.problem
     ]
+    found += [("data", describe_data_problem(each)) for each in device.data_problems]
     if device.state == "paused" and not device.detail.startswith(OUTSIDE_HOURS):
         found.append(("pause", f"paused: {device.detail}"))
     if device.warning:

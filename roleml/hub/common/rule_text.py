@@ -13,6 +13,7 @@ _SWITCHES = {
     "ask_to_trust": "the owner may choose to trust code from users whose keys the site does not know",
     "signed_only": "the site only accepts signed runs",
     "sandbox": "runs cannot reach the site's other files or its network",
+    "report_data_problems": "the site tells the hub of invalid readings and of ended alarms",
 }
 
 

@@ -8,8 +8,11 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
 from roleml.hub.common.messages import (
+    ALARMS_ENDED,
     HUB,
     OPEN,
+    READINGS_LOST,
+    DataProblem,
     DeviceView,
     Overview,
     RunView,
@@ -244,7 +247,20 @@ def device_history(device: DeviceView) -> list[tuple[str, str]]:
         lines.append(
             (label, f"{local_time(failure.time)} in run {failure.run}{remark}: {failure_cause(failure)}")
         )
-    return lines
+    return lines + [("problem", describe_data_problem(each)) for each in device.data_problems]
+
+
+def describe_data_problem(problem: DataProblem) -> str:
+    """Return a site's report about its data in words. Sites with the same problem get the same text."""
+    if problem.kind == ALARMS_ENDED:
+        model = f"{problem.owner}/{abbreviate_names(problem.names)}"
+        text = f"a new threshold of '{model}' has ended its alarms within the last week"
+    elif problem.kind == READINGS_LOST:
+        columns = abbreviate_names([f"'{name}'" for name in problem.names])
+        text = f"its latest rows had mostly no valid reading of {columns} in run {problem.run}"
+    else:  # from a later version
+        text = f"it reports a problem with its data: {problem.kind}"
+    return printable(text)
 
 
 def _describe_model(model: SiteModel) -> str:

@@ -36,6 +36,7 @@ def describe_site(settings: DeviceSettings) -> SiteDescription:
         "ask_to_trust": settings.ask_to_trust,
         "signed_only": settings.signed_only,
         "sandbox": settings.sandbox is not None,
+        "report_data_problems": settings.report_data_problems,
     }
     in_force = {key: rule for key, rule in rules.items() if rule}
     if not settings.verify_keys:

@@ -404,8 +404,10 @@ def describe_rules(settings: DeviceSettings) -> Iterator[str]:
         "epsilon": "a privacy budget",
         "max_seconds": "a time limit",
         "approve": "your approval of each run",
+        "report_data_problems": "reports of invalid readings and ended alarms",
     }
-    rules = [*settings.rules_in_force, *["approve"] * settings.approve]
+    switches = [rule for rule in ("approve", "report_data_problems") if getattr(settings, rule)]
+    rules = [*settings.rules_in_force, *switches]
     yield f"this site's rules: {', '.join(f'{meanings[rule]} ({rule})' for rule in rules)}"
     if settings.epsilon is not None:
         yield f"this site tracks its spent epsilon in {settings.own_folder / LEDGER}; never delete that file"

@@ -155,6 +155,12 @@ class Rules:
     allow_identifiers: Annotated[
         list[str], Field(_NAMES, "the columns that runs may use although they look like identifiers")
     ] = field(default_factory=list)
+    report_data_problems: Annotated[
+        bool,
+        "tell the hub if the latest rows have mostly no valid reading of a column, or if a new model has "
+        "ended most alarms. These are facts about the data: a submitter who varies 'valid' could find a "
+        "column's median",
+    ] = False
 
 
 def read_rules(values: Mapping[str, Any], problems: Problems) -> dict[str, Any]:

@@ -36,6 +36,7 @@ from roleml.library.data.description import describe
 from roleml.library.data.leaks import find_leaks
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.reader_choice import open_source
+from roleml.library.data.series.lost_readings import columns_without_latest_readings, lost_readings_warning
 from roleml.library.data.series.window_source import input_rows
 from roleml.library.data.splits.divisions import error_of_division, warnings_of_division
 from roleml.library.data.splits.parts import Parts
@@ -46,7 +47,7 @@ from roleml.library.data.tables.far_values import column_scales
 from roleml.library.data.tables.outliers import find_outliers, outlier_warning
 from roleml.library.data.tables.table_source import TableSource
 from roleml.library.data.tables.valid_ranges import range_of
-from roleml.library.floors import floors, warn_owner
+from roleml.library.floors import floors, report_lost_readings, warn_owner
 from roleml.shared.errors import option_error
 
 logger = logging.getLogger("roleml.data")
@@ -203,6 +204,8 @@ class Data:
                 warn_once(logger, warning)
             for warning in data._warnings_for_owner:
                 warn_owner(warning)
+            if data._lost_readings is not None and part != "all":  # that may be for the model in use
+                report_lost_readings(data._lost_readings)
         return data._make_share(part, client)
 
     def _require_part(self, part: str) -> None:
@@ -233,7 +236,16 @@ class Data:
         if not self._is_at_site:
             return []
         warnings = self.source.far_value_warnings(column_scales(self.schema.inputs))
+        if self._lost_readings:
+            warnings = [*warnings, lost_readings_warning(self._lost_readings)]
         return [*warnings, *self._outlier_warnings()]
+
+    @cached_property
+    def _lost_readings(self) -> list[str] | None:
+        """The inputs that lack most of their latest readings, or None unless this is a site's table."""
+        if not self._is_at_site or not isinstance(self.source, TableSource):
+            return None
+        return list(columns_without_latest_readings(self.source, self.options.valid))
 
     def _outlier_warnings(self) -> list[str]:
         names = [name for name, has_outliers in self._outliers.items() if has_outliers]

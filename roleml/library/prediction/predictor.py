@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -31,6 +32,9 @@ from roleml.library.prediction.row_names import cells_by_row, numbers_of_good_ro
 from roleml.library.prediction.sample_order import follows_order_of_samples
 from roleml.library.prediction.series import NewSeries
 from roleml.library.trees.forest import Forest
+from roleml.runs.ended_alarms import EndedAlarm
+
+logger = logging.getLogger("roleml.data")
 
 #: the limits for a block of samples that is prepared at once
 _BLOCK_BATCHES, _BLOCK_NUMBERS = 64, 2_000_000
@@ -54,6 +58,8 @@ class Predictor:
     """
     threshold: float | None = None
     """The score above which `predict` flags an anomaly. By default, each client has its own."""
+    #: the alarms that this delivered model, or one of the last week, has ended
+    _ended_alarms: Sequence[EndedAlarm] = ()
 
     def __init__(
         self, model: Any, preparation: Preparation | None, *, partial: bool = False, keeps_shares: bool = True
@@ -179,6 +185,9 @@ class Predictor:
         """Yield the result of `predict` in blocks with their `scores`, if the model `answers_by_row`."""
         preparation = self._preparation()
         series = NewSeries(preparation, samples, self.calibrations)
+        for alarm in self._ended_alarms:
+            if alarm.is_recent:  # an application may use this object for months
+                logger.warning("%s", alarm)
         for indices, x in series.blocks(_block_size(preparation)):
             scores = self._series_scores(x, indices[0]) if has_scores(self._model) else None
             if scores is None:

@@ -44,6 +44,8 @@ class Column:
     has_months: bool = False
     #: True if most of its cells count as missing under the option `valid`, since they are not numbers
     lacks_numbers: bool = False
+    #: the share of the rows whose value was outside the range in the option `valid`
+    invalid_share: float = 0.0
 
     @property
     def place(self) -> slice:
@@ -163,7 +165,9 @@ class Table:
             ends = range_of(name, ranges)
             if ends is not None:
                 masks[column.at] = invalid_rows(self.values(name), *ends)
-                column.filled -= int(np.count_nonzero(masks[column.at]))
+                invalid = int(np.count_nonzero(masks[column.at]))
+                column.filled -= invalid
+                column.invalid_share = invalid / max(len(self.rows), 1)
         if not any(mask.any() for mask in masks.values()):
             return
         with SpooledArray() as rows:
