@@ -178,8 +178,8 @@ def test_a_night_that_silences_an_alarm_is_told_to_the_owner(
         share, is_warned = flagged_and_warned()
         assert share < 0.5
         assert is_warned
-        small = recently_ended_alarms(newest_model_in(model))[-1]
-        assert (small.series, small.flagged_before, small.flagged_after) == ("small", 200, round(200 * share))
+        (small,) = (each for each in recently_ended_alarms(newest_model_in(model)) if each.series == "small")
+        assert (small.flagged_before, small.flagged_after) == (200, round(200 * share))
         for site in sites:
             world.until(lambda site=site: WARNING in world.log(site))
             assert "most of the latest rows have no valid reading of 'temp'" in world.log(site)
