@@ -368,6 +368,12 @@ for _folder, _modules in _FOLDERS_OF_ROUNDS.items():
 
 #: old path of a name in a module -> its current path
 RENAMED: dict[str, str] = {
+    "roleml.hub.at_hub.role.FETCH_S": "roleml.hub.at_hub.run_files.FETCH_S",
+    "roleml.hub.at_hub.role.MOST_NOTES": "roleml.hub.at_hub.run_requests.MOST_NOTES",
+    "roleml.hub.at_hub.role.MOST_OPEN": "roleml.hub.at_hub.run_requests.MOST_OPEN",
+    "roleml.hub.at_hub.role.QUIET_S": "roleml.hub.at_hub.site_requests.QUIET_S",
+    "roleml.hub.at_hub.schedule.CANNOT_COMPARE": "roleml.hub.at_hub.rosters.CANNOT_COMPARE",
+    "roleml.hub.at_hub.schedule.RETURN_S": "roleml.hub.at_hub.dispatcher.RETURN_S",
     "roleml.hub.at_hub.schedule.SILENT_S": "roleml.hub.at_hub.member.SILENT_S",
     "roleml.hub.at_hub.schedule.SLOWEST_BYTES_PER_S": "roleml.hub.at_hub.member.SLOWEST_BYTES_PER_S",
     "roleml.hub.execution.supervisor.BROKER": "roleml.hub.execution.job.BROKER",

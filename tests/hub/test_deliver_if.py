@@ -19,7 +19,7 @@ from roleml import federated
 from roleml.cli.hub.submit import _watch_until_result
 from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_hub.holding_back import reason_to_hold_back
-from roleml.hub.at_hub.schedule import CANNOT_COMPARE
+from roleml.hub.at_hub.rosters import CANNOT_COMPARE
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_user.comparison import may_know_test_set, with_comparison
 from roleml.hub.at_user.delivered_model import DeliveredModel

@@ -1,4 +1,4 @@
-"""The machines of a queued or running run, by their state. The `Schedule` keeps it up to date."""
+"""The machines of a queued or running run, by their state. `Rosters` keeps it up to date."""
 
 from __future__ import annotations
 
@@ -6,9 +6,7 @@ import math
 from dataclasses import dataclass, field
 
 from roleml.hub.at_hub.site_pool import SitePool
-from roleml.hub.common.messages import (
-    HUB,
-)
+from roleml.hub.common.messages import HUB
 from roleml.messaging.progress import TransferProgress
 
 

@@ -7,7 +7,8 @@ from dataclasses import replace
 
 from roleml.hub.at_hub.consent import commoner_key_rule, describe_missing_consent
 from roleml.hub.at_hub.deliveries import Deliveries
-from roleml.hub.at_hub.schedule import Schedule, sort_naturally
+from roleml.hub.at_hub.machines import sort_naturally
+from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.site_history import SiteHistory
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.checksums import changed_data_warning
@@ -273,7 +274,7 @@ def _describe_absence(schedule: Schedule, name: str, ticket: Ticket, now: float)
 
 def _describe_offline(schedule: Schedule, name: str, now: float) -> str:
     """Return words such as "for 2 min" about an offline site, with the cause if the hub knows it."""
-    cause = ": it has not logged in with its new password" if name in schedule.locked_out else ""
+    cause = ": it has not logged in with its new password" if name in schedule.machines.locked_out else ""
     member = schedule.members[name]
     return f"for {'at least ' if member.left_earlier else ''}{ago(now - member.seen)}{cause}"
 

@@ -160,8 +160,8 @@ def lines_for_news(folder, count, monkeypatch):
     folder.mkdir()
     hub = Hub(lambda: settings, Store([Folder(folder / "queue")]), folder / "runs")
     ticket = Ticket(1, "alice", "study", "digest", FleetOptions(open=True, at_least=2), [])
-    hub._schedule.tickets[1] = ticket
-    hub._submissions["digest"] = b""
+    hub._hub.schedule.tickets[1] = ticket
+    hub._hub.submissions.whole["digest"] = b""
     told = replace(NEW, verdicts={ticket.token: ""}, verifies_keys=False)
 
     revisions = {}
@@ -183,7 +183,7 @@ def lines_for_news(folder, count, monkeypatch):
     def join():
         check_in("late")
         hub._advance()
-        hub._schedule.record_download("late", 1, 0, 1, 1)  # so that the queue is stored
+        hub._hub.schedule.record_download("late", 1, 0, 1, 1)  # so that the queue is stored
         hub._advance(has_news=True)
 
     def ask():
@@ -192,7 +192,7 @@ def lines_for_news(folder, count, monkeypatch):
 
     ask()
     lines = [count_lines(work) for work in (join, lambda: rotate("pi3", "pi4"), ask)]
-    assert len(hub._schedule.orders(HUB).runs[0].candidates) == count + 1
+    assert len(hub._hub.schedule.orders(HUB).runs[0].candidates) == count + 1
     return lines
 
 
@@ -239,7 +239,7 @@ def test_a_key_that_is_published_late_still_waits_until_all_have_seen_it():
         return {"key": name, "keys_seen": seen, "unaccepted_keys": []}
 
     fleet = Fleet(2)
-    fleet.key_fingerprint = "old"
+    fleet.machines.key_fingerprint = "old"
     for name in fleet.names:
         fleet.tell(name, **keyed(name, "old"))
     ticket = fleet.submit()

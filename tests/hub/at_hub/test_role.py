@@ -17,8 +17,9 @@ import pytest
 from roleml.cli.main import main
 from roleml.core.actor.actor import BaseActor
 from roleml.core.context import ActorProfile, Context
-from roleml.hub.at_hub.role import QUIET_S, Hub
+from roleml.hub.at_hub.role import Hub
 from roleml.hub.at_hub.schedule import Schedule
+from roleml.hub.at_hub.site_requests import QUIET_S
 from roleml.hub.at_hub.store import Folder, Store
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.client import HubClient
@@ -114,7 +115,7 @@ def test_a_run_gets_an_unused_number_and_a_repeated_submission_the_same(place: P
 def test_only_the_open_runs_of_a_user_count_for_the_limit(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("roleml.hub.at_hub.role.MOST_OPEN", 1)
+    monkeypatch.setattr("roleml.hub.at_hub.run_requests.MOST_OPEN", 1)
     assert [place.alice.submit(submission()), place.carol.submit(submission())] == [1, 2]
     with pytest.raises(CommandError, match="you have 1 unfinished runs already"):
         place.alice.submit(submission())
@@ -400,7 +401,7 @@ def test_the_hub_names_a_site_that_cannot_withhold_identifiers(
 def test_the_result_names_a_site_that_is_off_unless_it_works_only_for_others(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("roleml.hub.at_hub.schedule.RETURN_S", 0)
+    monkeypatch.setattr("roleml.hub.at_hub.dispatcher.RETURN_S", 0)
     for name, users in (("west", None), ("private", ["bob"])):
         place.check_in(place.start(name, {"r": Probe()}).roles["r"], works_for=users)
     place.alice.submit(Submission.of(Study("study", CONFIG, [])))
@@ -419,7 +420,7 @@ def test_the_result_names_a_site_that_is_off_unless_it_works_only_for_others(
 def test_a_key_that_only_the_hub_needs_reaches_it_and_is_never_ignored(place, monkeypatch):
     config = {"federated": {"data": "patients", "model": "mlp", "schema": schema(), "per_round": 2}}
     sent = Draft(Path("run.yaml"), config).with_fleet({"open": True, "draw_seed": 7}).submission()
-    assert place.hub.roles[HUB]._schedule.tickets[place.alice.submit(sent)].fleet.draw_seed == 7
+    assert place.hub.roles[HUB]._hub.schedule.tickets[place.alice.submit(sent)].fleet.draw_seed == 7
 
     later = Submission.of(replace(sent.study, hub_keys={"teleport": True}))
     assert Submission.unpack(later.pack(), at_site=True).study.fleet == sent.study.fleet

@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from roleml.hub.at_hub.dispatcher import RETURN_S
 from roleml.hub.at_hub.member import SILENT_S
-from roleml.hub.at_hub.schedule import RETURN_S, Schedule
+from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.views import device_views, run_view
 from roleml.hub.at_user.watching import _progress_lines
@@ -182,7 +183,7 @@ def test_runs_without_an_owner_end_as_their_settings_say(fleet: Fleet) -> None:
     fleet.add(devices="lab2", max_seconds=100)
     fleet.add(devices="lab10", unattended_s=100)
     fleet.after()
-    fleet.attended["alice"] = 50
+    fleet.record_attendance("alice", 50)
     assert fleet.after(101) == ["running", "stopped", "running"]
     assert fleet.after(50) == ["running", "stopped", "stopped"]
     assert fleet.orders("lab10").runs == []
@@ -243,7 +244,7 @@ def test_messages_of_other_versions_are_read_and_wrong_ones_are_not() -> None:
 @pytest.mark.parametrize("limit", ["max_seconds", "unattended_s"])
 def test_a_run_may_use_all_of_its_time(fleet: Fleet, limit: str) -> None:
     fleet.after(7)
-    fleet.attended["alice"] = 7
+    fleet.record_attendance("alice", 7)
     fleet.add(**{limit: 10})
     assert fleet.after() + fleet.after(10) + fleet.after(0.5) == ["running", "running", "stopped"]
 
@@ -341,7 +342,7 @@ def test_a_start_waits_briefly_for_a_lost_site_if_no_round_would(fleet: Fleet, s
 
 def test_an_outage_of_the_broker_does_not_count_against_a_user(fleet: Fleet) -> None:
     fleet.add(unattended_s=10)
-    fleet.attended["alice"] = 0
+    fleet.record_attendance("alice", 0)
     fleet.excuse_users(100)
     assert fleet.after(110) + fleet.after(1) == ["running", "stopped"]
 
@@ -366,7 +367,7 @@ def test_a_tick_looks_only_at_the_device_that_has_changed(
         fleet.after()
     looked: list[str] = []
     monkeypatch.setattr(
-        "roleml.hub.at_hub.schedule.match_actors", lambda names, _: looked.extend(names) or names
+        "roleml.hub.at_hub.machines.match_actors", lambda names, _: looked.extend(names) or names
     )
     fleet.tell("lab1", parts={tickets[0].token: Activity("running", for_s=5)})
     fleet.after(1)
@@ -382,7 +383,7 @@ def test_rosters_that_are_updated_decide_like_new_ones() -> None:
         for step in range(40):
             for fleet in fleets:
                 disturb(fleet, random.Random(f"{seed} {step}"))
-            fleets[1]._rosters.clear()
+            fleets[1]._rosters._by_number.clear()
             assert fleets[0].after(8) == fleets[1].after(8)
             one, other = ([(t.hosts, t.reason, t.refusals) for t in each.tickets.values()] for each in fleets)
             assert one == other
@@ -420,7 +421,7 @@ def test_runs_go_on_or_wait_while_the_key_of_a_new_site_lacks_consent(fleet: Fle
 
 
 def test_no_run_begins_before_its_devices_have_seen_a_new_key(fleet: Fleet) -> None:
-    fleet.key_fingerprint = "new"
+    fleet.machines.key_fingerprint = "new"
     fleet.tell("lab1", key="a", keys_seen="old", unaccepted_keys=[])
     fleet.add()
     assert fleet.after() == ["queued"]
@@ -499,7 +500,7 @@ def test_a_run_without_a_fitting_site_has_a_caveat(fleet: Fleet, reason: str, mo
 
 
 def test_no_caveat_names_a_site_that_is_not_needed_does_not_fit_or_works_for_others(fleet: Fleet) -> None:
-    fleet.invited = ["lab1", "lab11", "lab3"]
+    fleet.machines.invited = ["lab1", "lab11", "lab3"]
     fleet.tell("lab10", works_for=["bob"])
     fleet.after()
     fleet.leave("lab10")

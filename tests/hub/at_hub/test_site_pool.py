@@ -282,7 +282,7 @@ def test_only_a_higher_min_count_of_a_willing_site_restarts_the_server():
 
 def with_keys(count):
     fleet = Fleet(count)
-    fleet.key_fingerprint = "first"
+    fleet.machines.key_fingerprint = "first"
     for name in fleet.names:
         fleet.tell(name, key=name, keys_seen="first", unaccepted_keys=[])
     return fleet
@@ -292,7 +292,7 @@ def test_a_new_key_waits_until_all_have_seen_and_accepted_it_and_holds_up_no_oth
     fleet = with_keys(4)
     ticket = fleet.submit()
     fleet.leave("pi4")
-    fleet.key_fingerprint = "second"
+    fleet.machines.key_fingerprint = "second"
     fleet.tell("later", key="new", keys_seen="second", unaccepted_keys=[], verdicts={ticket.token: ""})
     fleet.accept("pi4")
     assert fleet.availability(ticket) == Availability(fleet.names, {"no answer yet": 1})
@@ -308,7 +308,7 @@ def test_a_site_that_returns_first_learns_the_keys_that_are_new_to_it():
     fleet = with_keys(2)
     ticket = fleet.submit()
     fleet.leave("pi2")
-    fleet.key_fingerprint = "second"
+    fleet.machines.key_fingerprint = "second"
     fleet.tell("later", key="new", keys_seen="second", unaccepted_keys=[], verdicts={ticket.token: ""})
     fleet.tell("pi1", keys_seen="second")
     fleet.accept("pi2")
