@@ -13,6 +13,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.exceptions import CallerError, HandlerError
 from roleml.hub.at_site.calibrating import Calibrating
 from roleml.hub.at_site.delivered_models import DeliveredModels, check_offer
+from roleml.hub.at_site.model_columns import require_columns
 from roleml.hub.at_site.submissions import FIRST_PIECE_BYTES, PIECE_S
 from roleml.hub.common.delivery import (
     FAILED,
@@ -29,7 +30,7 @@ from roleml.hub.common.messages import CHUNK_BYTES, HUB_ROLE, Assignment
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import MOST_BYTES, Submission
 from roleml.hub.site_rules.data_problems import log_ended_alarms
-from roleml.hub.site_rules.policy import judge_run
+from roleml.hub.site_rules.policy import judge_run, proposal_of
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.runs.folder import CALIBRATION, PREDICTOR
@@ -192,7 +193,8 @@ class ModelReceiver:
         Return False as long as the site measures its scales and its threshold for that model.
 
         Raises:
-            ValueError: the hub describes another model than the one that this site has judged.
+            ValueError: the hub describes another model than the one that this site has judged, or the
+                site's table lacks a column of the model.
         """
         assert incoming.submission is not None
         assert isinstance(incoming.judged, Use)
@@ -201,6 +203,8 @@ class ModelReceiver:
         submitted = {**(study.predictor or {}), "short_form": study.short}
         if not (isinstance(description, dict) and names_same_code(description, submitted)):
             raise ValueError(f"{PREDICTOR} describes a different model from the run's")
+        if incoming.calibrating is None:
+            self._require_columns(incoming.offer, incoming.submission, incoming.run, settings)
         is_trusted = self._record.trusts_code(incoming.run, incoming.submission, incoming.judged)
         trusted_code = study.files if is_trusted else None
         flags_anomalies = value_at(description, "schema", "reconstructs")
@@ -226,6 +230,16 @@ class ModelReceiver:
             draft, f"the model of run {incoming.offer.number} of {incoming.offer.owner}"
         )
         return True
+
+    def _require_columns(
+        self, offer: Offer, submission: Submission, run: Assignment, settings: DeviceSettings
+    ) -> None:
+        """Raise ValueError if the site can predict with its model in use, but not with a downloaded one."""
+        key = self._models.key_in_use(offer)
+        if key not in ("", offer.key):
+            draft = self._models.draft_of(offer, PREDICTOR).parent
+            proposal = proposal_of(settings, run, submission.without_comparison())
+            require_columns(draft, self._models.folder_of(offer).with_name(key), proposal, settings)
 
     def _verdict(self, incoming: _Incoming, settings: DeviceSettings) -> str | None:
         """Return the reason for a refusal, an empty text for an accepted model, or None until approval."""

@@ -43,7 +43,7 @@ _MOST_FALLING_SHARE = 0.4
 def open_grids(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
     """Return a grid for each piece, with the columns that a site permits and the rows that are needed."""
     are_logs = options.latest or options.skips_bad_lines
-    is_empty = [bool(are_logs) and _is_just_opened(piece, options) for piece in pieces]
+    is_empty = [bool(are_logs) and is_just_opened(piece, options) for piece in pieces]
     if all(is_empty):
         raise ValueError(f"{pieces[0].content} is empty")
     grids = _open_written(
@@ -54,7 +54,7 @@ def open_grids(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
     return grids
 
 
-def _is_just_opened(piece: Piece, options: ReadOptions) -> bool:
+def is_just_opened(piece: Piece, options: ReadOptions) -> bool:
     """Return True for a text file as a rotation leaves it: empty, or with only a line that is skipped."""
     if not is_text_log(piece.content):
         return False
