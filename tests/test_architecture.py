@@ -103,6 +103,8 @@ TIME_OF_DAY = {
     "roleml/runs/tracking.py",
     "roleml/simulation/actors/restartable.py",
     "roleml/scripts/runner/recipes/measurement/base.py",
+    "roleml/library/prediction/alarms.py",  # stored, and told for a week
+    "roleml/library/prediction/ended_alarms.py",
 }
 
 

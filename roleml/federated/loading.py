@@ -15,9 +15,9 @@ from roleml.experiments.short_form.earlier.stored_model import describe_configur
 from roleml.library.data.common.strings import some
 from roleml.library.prediction.calibration import OWN, Calibration, read_calibrations
 from roleml.library.prediction.client_weights import clients_file, read_client_weights
+from roleml.library.prediction.ended_alarms import recently_ended_alarms
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import needs_model, predictor_of
-from roleml.runs.ended_alarms import recently_ended_alarms
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
 from roleml.runs.newest_model import TRUSTED_CODE, check_delivered_path, newest_model_in

@@ -19,7 +19,12 @@ from roleml.hub.site_rules.data_problems import LostReadings, data_problems_for_
 from roleml.library.data import read
 from roleml.library.data.series.lost_readings import columns_without_latest_readings
 from roleml.library.prediction.alarms import find_ended_alarms
-from roleml.runs.ended_alarms import ENDED_ALARMS, EndedAlarm, recently_ended_alarms, write_ended_alarms
+from roleml.library.prediction.ended_alarms import (
+    ENDED_ALARMS,
+    EndedAlarm,
+    recently_ended_alarms,
+    write_ended_alarms,
+)
 from roleml.runs.newest_model import newest_model_in
 from tests.broker.fixtures import vhost_on
 from tests.hub.world import world_on, write

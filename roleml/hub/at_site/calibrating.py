@@ -22,7 +22,7 @@ from roleml.hub.common.untrusted_files import read_beginning
 from roleml.hub.execution.job import Job
 from roleml.hub.execution.sandbox.readiness import CANNOT_START, sandbox_obstacle
 from roleml.hub.site_rules.settings import DeviceSettings
-from roleml.runs.ended_alarms import ENDED_ALARMS, recently_ended_alarms, write_ended_alarms
+from roleml.library.prediction.ended_alarms import ENDED_ALARMS, recently_ended_alarms, write_ended_alarms
 from roleml.runs.folder import CALIBRATION
 from roleml.runs.newest_model import TRUSTED_CODE
 from roleml.shared.printable import printable

@@ -24,9 +24,9 @@ from roleml.library.floors import impose
 from roleml.library.frameworks.stored_code import MissingCodeError
 from roleml.library.prediction.alarms import find_ended_alarms, latest_flags
 from roleml.library.prediction.calibration import OWN, Calibration, read_calibrations, write_calibrations
+from roleml.library.prediction.ended_alarms import recently_ended_alarms, write_ended_alarms
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import needs_model, predictor_of
-from roleml.runs.ended_alarms import recently_ended_alarms, write_ended_alarms
 from roleml.runs.folder import CALIBRATION, PREDICTOR
 from roleml.runs.newest_model import TRUSTED_CODE
 from roleml.shared.importing import as_definition, guard_names

@@ -23,7 +23,7 @@ from roleml.hub.common.delivery import SUBMISSION, WEIGHT_FILES, Offer, OfferedF
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.library.conductor.fleet import check_model_name
-from roleml.runs.ended_alarms import ENDED_ALARMS
+from roleml.library.prediction.ended_alarms import ENDED_ALARMS
 from roleml.runs.folder import CALIBRATION, PREDICTOR
 from roleml.runs.newest_model import (
     DELIVERED,

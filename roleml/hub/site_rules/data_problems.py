@@ -11,7 +11,7 @@ from pathlib import Path
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import ALARMS_ENDED, READINGS_LOST, Assignment, DataProblem, from_mapping
 from roleml.hub.common.untrusted_files import read_beginning
-from roleml.runs.ended_alarms import recently_ended_alarms
+from roleml.library.prediction.ended_alarms import recently_ended_alarms
 from roleml.runs.newest_model import DELIVERED, NEWEST, newest_model_in
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError

@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.series.new_rows import with_latest
+from roleml.library.prediction.ended_alarms import EndedAlarm
 from roleml.library.prediction.predictor import Predictor
-from roleml.runs.ended_alarms import EndedAlarm
 
 #: the latest samples of each series that are compared
 LATEST_SAMPLES = 200

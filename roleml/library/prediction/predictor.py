@@ -28,11 +28,11 @@ from roleml.library.models.arrays import as_array, as_labels
 from roleml.library.models.turns import keep_on_device
 from roleml.library.prediction.calibration import Calibration, has_scores, with_reference
 from roleml.library.prediction.client_weights import WHERE_SITES_KEEP_MODELS
+from roleml.library.prediction.ended_alarms import EndedAlarm
 from roleml.library.prediction.row_names import cells_by_row, numbers_of_good_rows
 from roleml.library.prediction.sample_order import follows_order_of_samples
 from roleml.library.prediction.series import NewSeries
 from roleml.library.trees.forest import Forest
-from roleml.runs.ended_alarms import EndedAlarm
 
 logger = logging.getLogger("roleml.data")
 
