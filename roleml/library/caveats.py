@@ -7,7 +7,7 @@ submitter knows anyway. It is stored in the run's notes, unless the reader can d
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 
 from roleml.shared.units import some_of
@@ -259,6 +259,11 @@ _CHANGED_DATA = (
     "the data of {sites} changed during the run, so the model may have been trained on rows that later "
     "validated or tested it; for an unbiased score, set 'test' to data that no run has trained on"
 )
+#: the addition to `CLASSES_NOT_TESTED` in a run with the option `latest`
+_MAY_BE_FORGOTTEN = (
+    ". With 'latest', a model forgets a class that has not occurred for a while, and its test cannot notice; "
+    "raise 'latest', or keep such a model from the sites with 'deliver_if: all-classes'"
+)
 
 
 @dataclass(frozen=True)
@@ -270,6 +275,8 @@ class Caveat:
     """The columns, classes, empty clients or round that it concerns, or why its sites were absent."""
     sites: tuple[str, ...] = ()
     """The sites or clients that it concerns. Empty if they are unknown, or must stay hidden."""
+    may_be_forgotten: bool = field(default=False, compare=False, repr=False)
+    """True if the untested classes in `names` may be older than all rows that the option `latest` leaves."""
 
     def __str__(self) -> str:
         names = ", ".join(map(repr, self.names[:_MOST_NAMES]))
@@ -280,6 +287,8 @@ class Caveat:
         text = _TEXTS[self.kind]
         if self.kind is CaveatKind.MAY_TEST_ON_TRAINED_ROWS and sites:
             text = _CHANGED_DATA
+        if self.may_be_forgotten:
+            text += _MAY_BE_FORGOTTEN
         return text.format(
             names=names, sites=sites or "some sites", of_sites=of_sites, reason=", ".join(self.names)
         )

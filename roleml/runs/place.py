@@ -15,6 +15,8 @@ SITE_CHECKSUMS = "data_checksums"
 SITE_DATA_SETS = "data_sets"
 #: the key for the fate of each site that has failed or left, in words; only a downloaded run has it
 FAILED_SITES = "failed_sites"
+#: the key for the reason why the hub holds the model back; only a downloaded run has it
+HELD_BACK = "held_back"
 #: the key for the counts of an open run's sites: see `FleetSummary`
 FLEET_COUNTS = "fleet_counts"
 #: the key for the periods in which drawn sites of an open run were unavailable, as `[site, began, ended]`

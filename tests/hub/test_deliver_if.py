@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import json
 import os
 import shutil
@@ -18,11 +19,12 @@ from scipy import stats
 from roleml import federated
 from roleml.cli.hub.submit import _watch_until_result
 from roleml.core.builders.errors import ConfigError
-from roleml.hub.at_hub.holding_back import reason_to_hold_back
+from roleml.hub.at_hub.holding_back import unmet_conditions
 from roleml.hub.at_hub.rosters import CANNOT_COMPARE
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_user.comparison import may_know_test_set, with_comparison
 from roleml.hub.at_user.delivered_model import DeliveredModel
+from roleml.hub.at_user.downloads import fetch
 from roleml.hub.at_user.packing import Draft, read_submission
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
@@ -274,6 +276,54 @@ def test_both_models_are_read_with_tonights_latest_and_bad_lines(plain_nights, o
     assert (CaveatKind.COMPARED_ON_TRAINED_ROWS in kinds_of(second)) == ("latest" in old)
 
 
+def test_a_class_that_has_left_the_latest_rows_holds_a_model_back_and_its_report_says_so(
+    nights, place, tmp_path
+):
+    def report():
+        _, run = fetch(place.alice, 2, tmp_path / "fetched")
+        return html.unescape((run.folder / "report.html").read_text("utf-8"))
+
+    options = {**STATE, "window": 3, "start_from": {"delivered": "wear"}}
+    first = nights.run(options | {"latest": 200}, deliver_if="all-classes")
+    assert (first.view.held_back, CaveatKind.CLASSES_NOT_TESTED in kinds_of(first)) == ("", False)
+    for name, table in nights.tables.items():
+        table.loc[100:, "state"] = "fine"
+        table.to_csv(nights.folder / f"{name}.csv", index=False)
+    second = nights.run(options | {"data": "patients"}, deliver_if="all-classes")  # it inherits `latest`
+    assert (second.view.held_back, second.view.held_back_codes) == (FORGOTTEN, ["classes-not-tested"])
+    (caveat,) = [each for each in second.run.caveats if each.kind is CaveatKind.CLASSES_NOT_TESTED]
+    assert "no samples of 'worn'" in str(caveat)
+    assert "With 'latest', a model forgets" in str(caveat)
+    assert nights.in_use() == 1
+
+    place.check_in(place.hub.roles["machine"])
+    assert f"the model 'wear' is held back: {FORGOTTEN}; to deliver it anyway" in report()
+    place.alice.deliver_run(2)
+    assert "held back" not in report()
+
+
+@pytest.mark.parametrize("secure", [False, True])
+def test_a_class_whose_count_is_hidden_is_not_absent(place, tmp_path, monkeypatch, secure):
+    nights = Nights(place, tmp_path, monkeypatch, keys=secure)
+    for name, table in nights.tables.items():
+        table.loc[CUT:, "state"] = "fine"
+        table.loc[ROWS - 1, "state"] = "worn"
+        table.to_csv(tmp_path / f"{name}.csv", index=False)
+    night = nights.run(STATE, {"min_count": 5}, deliver_if="all-classes")
+    assert CaveatKind.SMALL_TOTALS_HIDDEN in kinds_of(night)
+    assert (night.view.held_back, nights.in_use()) == ("", 1)
+
+
+@pytest.mark.parametrize("latest", [None, 200])
+def test_only_a_simulation_with_latest_warns_of_forgetting(tmp_path, latest):
+    table = readings(0)
+    table.loc[100:, "state"] = "fine"
+    options = {**STATE, "window": 3, "classes": ["fine", "worn"], "latest": latest, "rounds": 1}
+    run = federated.train("mlp", table, **options, clients=2, output=tmp_path / "run", quiet=True)
+    (caveat,) = [each for each in run.caveats if each.kind is CaveatKind.CLASSES_NOT_TESTED]
+    assert (caveat.names, "forgets" in str(caveat)) == (("worn",), bool(latest))
+
+
 def test_a_night_inherits_the_options_for_logs_and_cannot_compare_another_step(plain_nights):
     options = {**LIFE, "window": 3, "data": "patients", "start_from": {"delivered": "wear"}}
     live = {"resample": 1, "latest": 200, "bad_lines": "skip"}
@@ -427,6 +477,7 @@ TESTED = {"clients.test_accuracy": 0.85, "clients.test_loss": 0.4, "clients.test
 PAIRED = {"metric": "accuracy", "samples": 99, "new": 0.85, "in_use": 0.87}
 FORECAST = (("", 9.0), (".baseline", 2.0))
 IN_USE = ComparedModel(1, "")
+FORGOTTEN = "its test has no samples of 'worn', which it may have forgotten"
 
 
 @pytest.mark.parametrize(
@@ -446,6 +497,18 @@ IN_USE = ComparedModel(1, "")
         ({"accuracy": 0.1}, None, {"clients.val_accuracy": 0.99}, "its final test has failed"),
         ("not-worse", None, None, "the hub cannot read its scores"),
         ("not-worse", None, TESTED, ""),
+        ("all-classes", None, TESTED, "its test has not counted the classes"),
+        *(
+            ("all-classes", None, {**TESTED, "clients.test_confusion": confusion}, reason)
+            for confusion, reason in [
+                ([[80, 10], [1, 0]], ""),
+                (None, ""),
+                ([None, None, [0, 0, 0]], ""),  # the third output is not a class
+                ([[80, 10], [0, 0]], FORGOTTEN),
+                ([None, [0, 0]], FORGOTTEN),
+                ([[[5, 0], [0, 5]], [[9, 1], [0, 0]]], FORGOTTEN),
+            ]
+        ),
         (
             "not-worse",
             None,
@@ -496,10 +559,13 @@ IN_USE = ComparedModel(1, "")
 def test_the_hub_holds_a_model_back_unless_all_conditions_are_met(
     tmp_path, deliver_if, in_use, result, reason
 ):
+    (tmp_path / "predictor.json").write_text(json.dumps({"schema": {"classes": ["fine", "worn"]}}))
     if result is not None:
         (tmp_path / "outcome.json").write_text(json.dumps({"result": result}))
     fleet = FleetOptions(deliver_as="wear", deliver_if=deliver_if)
-    assert reason_to_hold_back(Ticket(2, "alice", "", "", fleet, [], in_use=in_use), tmp_path) == reason
+    ticket = Ticket(2, "alice", "", "", fleet, [], in_use=in_use)
+    ticket.hold_back(unmet_conditions(ticket, tmp_path))
+    assert (ticket.held_back, bool(ticket.held_back_codes)) == (reason, bool(reason))
 
 
 @pytest.fixture
@@ -526,6 +592,9 @@ NOISE = {"updates": [{"clip": {"norm": 1}}, {"noise": {"multiplier": 1}}]}
         ({"test": 0}, {"deliver_if": ["manual", {"accuracy": 0.9}]}, "write 'deliver_if: manual'"),
         ({}, {"deliver_if": "manual", "deliver_as": None}, "add 'deliver_as: NAME'"),
         ({}, {"deliver_if": "notworse"}, "not-worse"),
+        (LIFE, {"deliver_if": "all-classes"}, "needs a target with classes"),
+        ({"model": "trees"}, {"deliver_if": "all-classes"}, "cannot check boosted trees"),
+        ({"test": 0}, {"deliver_if": "all-classes"}, "needs a final test"),
         ({}, {"deliver_if": []}, "is empty"),
         ({}, {"deliver_if": {"accuracy": "high"}}, "expected a number"),
         ({}, {"deliver_if": {"accuracy": 90}}, "from 0 to 1"),

@@ -1,4 +1,4 @@
-"""A 1.1.0 site accepts the model of a run with the options of 1.2.0 that only the hub needs."""
+"""Sites of earlier releases accept runs and models with later options that only the hub needs."""
 
 from __future__ import annotations
 
@@ -42,3 +42,19 @@ def test_a_site_of_1_1_0_accepts_a_model_that_was_compared_without_it(package_of
     (tmp_path / "packed").write_bytes(compared.without_weights().pack())
     environment = {**os.environ, "PYTHONPATH": package_of("5bfe1437")}
     assert subprocess.check_output([sys.executable, "-c", JUDGE], cwd=tmp_path, env=environment) == b"wear\n"
+
+
+@pytest.mark.slow
+def test_all_classes_suits_a_site_of_1_2_0_and_a_hub_of_1_2_0_cannot_overlook_it(package_of, tmp_path):
+    (tmp_path / "t.csv").write_text("a,label\n" + "".join(f"{n % 7},{'xy'[n % 2]}\n" for n in range(60)))
+    draft = Draft(tmp_path / "run.yaml", {"federated": {"model": "mlp", "data": "t.csv"}})
+    conditions = ["not-worse", "all-classes"]
+    submission = draft.with_fleet({"deliver_as": "wear", "deliver_if": conditions}).submission()
+    assert (submission.study.fleet.deliver_if, submission.study.hub_keys) == (conditions, {})
+    (tmp_path / "packed").write_bytes(submission.pack())
+    environment = {**os.environ, "PYTHONPATH": package_of("5f2fac48")}
+    program = JUDGE + "print(*submission.study.hub_keys)"  # its hub rejects a run with any that remain
+    output = subprocess.check_output(
+        [sys.executable, "-c", program], cwd=tmp_path, env=environment, text=True
+    )
+    assert output.splitlines() == ["wear", "'deliver_if: all-classes' (version 1.3.0)"]

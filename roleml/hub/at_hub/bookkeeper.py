@@ -9,10 +9,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from roleml.hub.at_hub.announcer import Announcer
-from roleml.hub.at_hub.holding_back import reason_to_hold_back
+from roleml.hub.at_hub.holding_back import unmet_conditions
 from roleml.hub.at_hub.hub_state import HubState
 from roleml.hub.at_hub.known_sites import KnownSites
 from roleml.hub.at_hub.record_gaps import mark_gaps
+from roleml.hub.at_hub.replacements import Replacement
 from roleml.hub.at_hub.store import State, Store
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.messages import HUB, OPEN, CheckIn
@@ -156,10 +157,16 @@ class Bookkeeper:
         """Set `held_back` of each finished run with `deliver_as`, and return these with their submissions."""
         hub = self._hub
         finished = [each for each in ended if each.state == "finished" and each.fleet.deliver_as]
+        passed: list[Replacement] = []
         for ticket in finished:
-            ticket.held_back = reason_to_hold_back(ticket, hub.folder_of(ticket.number))
-            hub.deliveries.hold_back_if_overruled(ticket)
-            hub.deliveries.hold_back_if_uncompared(ticket, hub.histories)
+            replacement = Replacement(ticket, hub.deliveries, hub.histories)
+            objections = unmet_conditions(ticket, hub.folder_of(ticket.number))
+            objection = replacement.objection(passed)
+            if objection is not None:
+                objections.append(objection)
+            ticket.hold_back(objections)
+            if not objections:
+                passed.append(replacement)
         return [(each, hub.submissions.whole[each.digest]) for each in finished]
 
     def _copy_state(self) -> State:

@@ -17,10 +17,8 @@ from roleml.hosting.foreground import describe
 from roleml.hub.at_hub.delivery import IN_USE, Delivery, describe_state
 from roleml.hub.at_hub.download_turns import DownloadTurns
 from roleml.hub.at_hub.schedule import Schedule
-from roleml.hub.at_hub.site_history import SiteHistories
 from roleml.hub.at_hub.ticket import Ticket
-from roleml.hub.common.delivery import FETCHING, SUBMISSION, UNDELIVERABLE, Offer
-from roleml.hub.common.gate import Gate
+from roleml.hub.common.delivery import FETCHING, SUBMISSION, UNDELIVERABLE, Offer, number_in_key
 from roleml.hub.common.messages import HUB, CheckIn, SiteModel
 from roleml.hub.common.submission import Packed, Submission
 from roleml.library.conductor.helpers import match_actors
@@ -77,7 +75,7 @@ class Deliveries:
     def resume(self, latest_time: float) -> None:
         """Continue after the stored `latest_time`, once the schedule has its stored runs and sites."""
         tickets = [each for each in self._schedule.tickets.values() if each.fleet.deliver_as]
-        times = [*map(_offer_time, tickets), *(each.offer.submitted for each in self._offered)]
+        times = [*(each.time_of_offer for each in tickets), *(each.offer.submitted for each in self._offered)]
         self.latest_time = max([latest_time, *times])
         for delivery in self._offered:
             self._mark_as_offered(delivery)
@@ -86,33 +84,6 @@ class Deliveries:
         """Return a time for a new offer that is later than all before, even if the clock was ahead."""
         self.latest_time = max(now, self.latest_time + _STEP_S)
         return self.latest_time
-
-    def hold_back_if_overruled(self, ticket: Ticket) -> None:
-        """Hold back the model of a finished run, if its sites were rolled back after its submission."""
-        fleet = ticket.fleet
-        offer = self.model_in_use(ticket.owner, str(fleet.deliver_as), fleet.devices, fleet.labels)
-        if offer is None or ticket.held_back:
-            return
-        if offer.number < ticket.number and offer.submitted > _offer_time(ticket):
-            ticket.held_back = f"the model of run {offer.number} was put into use after this run's submission"
-
-    def hold_back_if_uncompared(self, ticket: Ticket, histories: SiteHistories) -> None:
-        """Hold back a run with `not-worse` and without a model in use, if any of its sites has one.
-
-        The run of that model may be deleted, may have had only some of the sites, or may have ended later.
-        """
-        fleet = ticket.fleet
-        if ticket.held_back or ticket.in_use is not None or not Gate.of(fleet).not_worse:
-            return
-        for site in self._chosen_sites(ticket.owner, fleet.devices, fleet.labels):
-            for model in self.models_at(site, histories.of(site).models):
-                number = model.offered or model.run
-                if (model.owner, model.name) == (ticket.owner, fleet.deliver_as) and number != ticket.number:
-                    ticket.held_back = (
-                        f"it cannot be compared with the model of {site}, from run {number}: at the "
-                        "submission, the hub did not offer that model to all sites of this run"
-                    )
-                    return
 
     def add(self, ticket: Ticket, packed: Packed, results: Path) -> None:
         """Copy the model of a finished run from its folder `results`. The next `advance` offers it.
@@ -123,7 +94,7 @@ class Deliveries:
             submission = Submission.unpack(packed).without_weights().pack()
             self._keep_submission(ticket.number, submission)
             if not ticket.held_back:
-                self._copy_model(ticket, submission, results, _offer_time(ticket))
+                self._copy_model(ticket, submission, results, ticket.time_of_offer)
         except (OSError, ValueError, RecursionError) as error:
             logger.warning("the model of run %d cannot be delivered: %s", ticket.number, _reason(error))
             self._added[ticket.number] = f"{UNDELIVERABLE}: {_reason(error)}"
@@ -203,7 +174,7 @@ class Deliveries:
         """Record in a run's ticket that its model is offered."""
         ticket = self._schedule.tickets.get(delivery.offer.number)
         if ticket is not None and (ticket.digest, ticket.state) == (delivery.offer.digest, "finished"):
-            ticket.held_back = ""
+            ticket.hold_back([])
             ticket.model_checksum = delivery.offer.checksum
 
     def model_in_use(self, owner: str, name: str, devices: str, labels: list[str]) -> Offer | None:
@@ -212,7 +183,7 @@ class Deliveries:
         `devices` and `labels` choose the sites, as in the section `fleet`. The result is the latest offer
         that is meant for all of them, so it follows `roleml deliver`.
         """
-        sites = self._chosen_sites(owner, devices, labels)
+        sites = self.chosen_sites(owner, devices, labels)
         for each in reversed(self._offered):
             if (each.offer.owner, each.offer.name) != (owner, name):
                 continue
@@ -221,7 +192,7 @@ class Deliveries:
                 return each.offer
         return None
 
-    def _chosen_sites(self, owner: str, devices: str, labels: list[str]) -> dict[str, CheckIn]:
+    def chosen_sites(self, owner: str, devices: str, labels: list[str]) -> dict[str, CheckIn]:
         """Return the last check-in of each site that fits these keys of `fleet`, and works for the user."""
         members = self._schedule.members
         return {
@@ -290,6 +261,10 @@ class Deliveries:
             self._turns.release(name)
         return used
 
+    def keys_meant_for(self, name: str) -> dict[str, str]:
+        """Return the models that a site should use, in the form of `SiteHistory.models`."""
+        return {_model_path(each.offer): each.offer.key for each in self._offered if name in each.states}
+
     def models_at(self, name: str, last_used: Mapping[str, str]) -> list[SiteModel]:
         """Describe the models that a site uses or should use, given its `SiteHistory.models`."""
         meant = {_model_path(each.offer): each for each in self._offered if name in each.states}
@@ -307,7 +282,7 @@ class Deliveries:
                     key = offer.key
                 if key != offer.key:
                     problem = describe_state(state)
-            number = int(key.split("-")[1]) if key else None
+            number = number_in_key(key) if key else None
             models.append(SiteModel(owner, model_name, number, offered, problem))
         return models
 
@@ -358,10 +333,6 @@ def why_undeliverable(ticket: Ticket, is_user: Callable[[str], bool]) -> str:
 
 def _model_path(offer: Offer) -> str:
     return f"{offer.owner}/{offer.name}"
-
-
-def _offer_time(ticket: Ticket) -> float:
-    return ticket.offer_time or ticket.submitted or 0.0
 
 
 def _reason(error: Exception) -> str:

@@ -51,5 +51,5 @@ def deliver_run(hub: HubState, user: str, number: int) -> None:
             raise CallerError(f"run {number} cannot be delivered: {error}") from error
         if ticket.held_back and number not in hub.schedule.tickets:
             with suppress(OSError):  # only the text about that old run is outdated then
-                hub.archive.add(replace(ticket, held_back=""))
+                hub.archive.add(replace(ticket, held_back="", held_back_codes=[]))
     hub.record_event("delivered", ticket, user, f"as {ticket.fleet.deliver_as}")

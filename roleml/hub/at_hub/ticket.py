@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from roleml.hub.common.gate import ComparedModel
+from roleml.hub.common.gate import ComparedModel, Objection
 from roleml.hub.common.messages import (
     Activity,
     FleetCounts,
@@ -81,6 +82,8 @@ class Ticket:
     in_use: ComparedModel | None = None
     #: the `CheckIn.key_rule` of the sites that it takes; None while no fitting site has one
     verifies_keys: bool | None = None
+    #: the `HoldCode` of each reason in `held_back`; empty in a ticket of 1.2.0
+    held_back_codes: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         if self.fleet.open and not self.secret:
@@ -90,6 +93,16 @@ class Ticket:
     def needed(self) -> int:
         """The least number of sites with which the run can start or go on."""
         return self.fleet.at_least or len(self.actors) or 1
+
+    @property
+    def time_of_offer(self) -> float:
+        """The `Offer.submitted` of its model, until `roleml deliver` gives that a later one."""
+        return self.offer_time or self.submitted or 0.0
+
+    def hold_back(self, objections: Sequence[Objection]) -> None:
+        """Set the reasons why the hub does not offer the run's model. Without any, it is not held back."""
+        self.held_back = "; ".join(each.text for each in objections)
+        self.held_back_codes = list(dict.fromkeys(each.code.value for each in objections))
 
     def begin_again(self) -> None:
         """Queue the run under a new token, so that sites discard their parts of it."""

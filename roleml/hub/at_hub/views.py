@@ -97,6 +97,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         queue_filter=server.queue_filter if ticket.state == "running" else "",
         fleet=counts,
         held_back=ticket.held_back,
+        held_back_codes=ticket.held_back_codes,
         deliver_as=ticket.fleet.deliver_as or "",
     )
 

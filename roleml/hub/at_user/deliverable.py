@@ -71,11 +71,26 @@ def _check_conditions(study: Study) -> None:
         )
     for name, limit in gate.limits:
         _check_limit(study, name, limit)
+    if gate.all_classes:
+        _check_counted_classes(study, is_trees=is_trees)
     obstacle = _obstacle_to_comparison(study, is_trees=is_trees) if gate.not_worse else ""
     if obstacle:
         raise CommandError(
             f"'deliver_if: not-worse' cannot compare {obstacle}; write a limit, or 'deliver_if: manual'"
         )
+
+
+def _check_counted_classes(study: Study, *, is_trees: bool) -> None:
+    """Raise CommandError unless a run's final test will tell which classes have no samples."""
+    if is_trees:
+        advice = "cannot check boosted trees, which learn their classes from the sites; remove it"
+    elif not value_at(study.predictor, "schema", "classes"):
+        advice = "needs a target with classes; remove it"
+    elif not any("confusion" in (options_of(role).get("scores") or ()) for role in roles_in(study.config)):
+        advice = "needs the confusion matrix of the final test; add 'confusion' to 'scores'"
+    else:
+        return
+    raise CommandError(f"'deliver_if: all-classes' {advice}")
 
 
 def _check_limit(study: Study, name: str, limit: float) -> None:

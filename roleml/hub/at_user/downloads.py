@@ -12,13 +12,14 @@ from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.own_transfers import SayLine, showing_download
 from roleml.hub.at_user.shown_notes import caveats_in_notes
 from roleml.hub.common.messages import CHUNK_BYTES, HUB, OPEN, RunView
+from roleml.hub.common.reasons import display_reason
 from roleml.hub.common.status_text import plain_error, split_failure, state_and_refusals
 from roleml.hub.execution.supervisor import SERVER_STOP_S
 from roleml.library.caveats import Caveat, read_caveats
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.runs.folder import RUN, RUNS
 from roleml.runs.notes import Line, RunNotes, add_notes
-from roleml.runs.place import FAILED_SITES
+from roleml.runs.place import FAILED_SITES, HELD_BACK
 from roleml.runs.reading.reader import Run as StoredRun
 from roleml.runs.report.page import write_page
 from roleml.runs.run import Run, State
@@ -78,6 +79,8 @@ class RunCopy:
             run = Run.read(self.folder)
             run.details[FAILED_SITES] = _describe_failures(view)
             run.save()
+        if RUN in self._copied and view.state == "finished" and view.deliver_as:
+            _record_held_back(self.folder, view)
         if RUN in self._copied and (view.notes or view.warnings or view.caveats):
             add_notes(
                 self.folder, _notes_in(view), [*read_caveats(view.caveats), *caveats_in_notes(view.notes)]
@@ -104,6 +107,15 @@ class RunCopy:
             delete_file(file)
         else:
             self._copied[name] = state
+
+
+def _record_held_back(folder: Path, view: RunView) -> None:
+    """Store in a downloaded run why its model is held back, or remove that after `roleml deliver`."""
+    run = Run.read(folder)
+    reason = display_reason(view.delivery) if view.held_back else None
+    if run.details.pop(HELD_BACK, None) != reason:
+        run.details |= {} if reason is None else {HELD_BACK: reason}
+        run.save()
 
 
 def _notes_in(view: RunView) -> list[Line]:

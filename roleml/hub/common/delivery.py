@@ -46,6 +46,11 @@ def model_key(number: int, digest: str) -> str:
     return f"run-{number}-{digest[:8]}"
 
 
+def number_in_key(key: str) -> int:
+    """Return the number of the run in a `model_key`."""
+    return int(key.split("-")[1])
+
+
 @dataclass(frozen=True)
 class OfferedFile:
     """The size and the SHA-256 of a file."""

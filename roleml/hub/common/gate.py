@@ -4,8 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import Enum
+from typing import Any, NamedTuple
 
-from roleml.library.conductor.fleet import MANUAL, NOT_WORSE, FleetOptions
+from roleml.library.conductor.fleet import ALL_CLASSES, MANUAL, NOT_WORSE, FleetOptions
+
+
+class HoldCode(str, Enum):
+    """The reasons why a hub holds a model back. Hubs store and send these values, so none may change."""
+
+    MANUAL = "manual"
+    NO_TEST = "no-test"
+    LIMIT_MISSED = "limit-missed"
+    WORSE_THAN_BASELINE = "worse-than-baseline"
+    WORSE_THAN_MODEL_IN_USE = "worse-than-model-in-use"
+    NOT_COMPARED = "not-compared"
+    COMPARED_MODEL_REPLACED = "compared-model-replaced"
+    COMPARED_MODEL_UNUSED = "compared-model-unused"
+    CLASSES_NOT_TESTED = "classes-not-tested"
+    ROLLED_BACK = "rolled-back"
+
+
+class Objection(NamedTuple):
+    """A reason to hold a model back, with its words."""
+
+    code: HoldCode
+    text: str
 
 
 @dataclass(frozen=True)
@@ -14,21 +38,26 @@ class Gate:
 
     is_manual: bool
     not_worse: bool
+    all_classes: bool
     #: pairs of a score's name and its worst allowed value
     limits: list[tuple[str, float]]
 
     @staticmethod
     def of(fleet: FleetOptions) -> Gate:
-        """Read the key `deliver_if`, which has been validated. Without it, there are no conditions."""
-        given = fleet.deliver_if
+        """Read the key `deliver_if`. Without it, there are no conditions."""
+        return Gate.parse(fleet.deliver_if)
+
+    @staticmethod
+    def parse(given: Any) -> Gate:
+        """Read a value of `deliver_if`, which has been validated."""
         conditions = [given] if isinstance(given, str | Mapping) else list(given or ())
         words = {each.lower() for each in conditions if isinstance(each, str)}
         limits = [pair for each in conditions if isinstance(each, Mapping) for pair in each.items()]
-        return Gate(MANUAL in words, NOT_WORSE in words, limits)
+        return Gate(MANUAL in words, NOT_WORSE in words, ALL_CLASSES in words, limits)
 
     @property
     def needs_test(self) -> bool:
-        return self.not_worse or bool(self.limits)
+        return self.not_worse or self.all_classes or bool(self.limits)
 
 
 @dataclass(frozen=True)

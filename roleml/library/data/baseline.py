@@ -127,13 +127,17 @@ def rare_classes(data: Data) -> dict[str, float]:
 
 
 def absent_classes(data: Data, part: str) -> tuple[str, ...]:
-    """Return the classes that have samples for training, and none in a split such as "test"."""
+    """Return the classes that have samples for training, and none in a split such as "test".
+
+    With the option `latest`, a class may have had its samples in an earlier run, so all classes count.
+    """
     if data.schema.task != "classification" or not data.size(part):
         return ()
     trained, tested = (_count_per_class(data, name) for name in ("train", part))
     if not tested.any():
         return ()
-    return tuple(data.schema.classes[label] for label in np.flatnonzero((trained > 0) & (tested == 0)))
+    is_known = (trained > 0) | bool(data.options.latest)
+    return tuple(data.schema.classes[label] for label in np.flatnonzero(is_known & (tested == 0)))
 
 
 def rare_shares(counts: Array) -> dict[int, float]:

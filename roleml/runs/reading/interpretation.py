@@ -12,7 +12,7 @@ from roleml.library.recorder.entries import CHOSEN_STEP, NOT_SCORES
 from roleml.library.recorder.progress import Step
 from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.runs.baselines import baselines_in
-from roleml.runs.config_reader import element_of, is_class, options_of, roles_named, type_of
+from roleml.runs.config_reader import element_of, is_class, options_of, roles_in, roles_named, type_of
 from roleml.runs.notes import RunNotes
 from roleml.runs.options import OPTIONS
 from roleml.runs.place import AT_HUB, FAILED_SITES, FLEET_COUNTS, SITE_CHECKSUMS, SITE_DATA_SETS
@@ -200,7 +200,16 @@ class Interpretation:
         lacks_a_site = bool(self._site_by_actor and counts) and max(counts) < len(self._clients())
         if untested or lacks_a_site:
             caveats.append(Caveat(CaveatKind.SITES_NOT_TESTED, sites=tuple(untested)))
-        return merge_caveats(replace(each, sites=tuple(map(self._name_of, each.sites))) for each in caveats)
+        merged = merge_caveats(replace(each, sites=tuple(map(self._name_of, each.sites))) for each in caveats)
+        return list(map(self._with_risk_of_forgetting, merged))
+
+    def _with_risk_of_forgetting(self, caveat: Caveat) -> Caveat:
+        """Extend the caveat on untested classes if the run has `latest`, which it may have inherited."""
+        if caveat.kind is not CaveatKind.CLASSES_NOT_TESTED:
+            return caveat
+        roles = roles_in(self.run.settings)
+        has_latest = any(element_of(role, "dataset", "constructor_args", "latest") for role in roles)
+        return replace(caveat, may_be_forgotten=has_latest)
 
     def _has_loss_fallen(self, returned: Mapping[str, Any], metric: object) -> bool:
         """Tell whether a later round had a lower validation loss than the one that another metric chose."""
