@@ -17,7 +17,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -36,36 +36,71 @@ from tests.programs import ROOT, run_program
 GUIDE = DOCS / "deploy" / "own-devices.md"
 NAMES = [f"sensor{number:03d}" for number in range(1, 9)]
 WINDOW = 4
-SIZES = {"window": WINDOW, "rounds": 2, "per_round": 3}
-ROWS_PER_DAY = 100
+ROWS_PER_DAY = 300
+SIZES = {"window": WINDOW, "latest": 3 * ROWS_PER_DAY, "rounds": 2, "epochs": 3, "per_round": 3}
 
-SPIKING, DYING, TRAVELLING, REFLASHED = NAMES[1], NAMES[4], NAMES[7], NAMES[0]
+REFLASHED, SPIKING, TORN, DYING, TRAVELLING = (NAMES[index] for index in (0, 1, 2, 4, 7))
+#: the devices that do not gain the column `rpm` before the last night
+WITHOUT_RPM = {NAMES[3], DYING, NAMES[5]}
 #: the rows with a spike. The first is there when the first night fixes the scales
-SPIKES = [20, 690]
-#: the first row of the third night. From the sixth night on, most of the column is words
+SPIKES = [20, 1690]
+#: the first row of the third day. From then on, half of the wear shows as heat, and not as vibration
+FIRST_CHANGED_ROW = 3 * ROWS_PER_DAY
+#: From the fourth night on, most of the latest readings are words.
 FIRST_DEAD_ROW = 3 * ROWS_PER_DAY
-NIGHT_OF_KILL, RUINOUS_NIGHT, NIGHTS_AWAY = 2, 5, range(3, 8)
+TORN_ROW = 1000
+NIGHT_OF_KILL, RUINOUS_NIGHT, NIGHT_OF_OVERLAP, NIGHT_OF_RPM = 2, 3, 4, 10
+NIGHTS_AWAY = range(3, 8)
+#: In the last of these nights, no device has any wear among its latest readings.
+DAYS_WITHOUT_WEAR = range(6, 9)
 #: only two steps, since more would exceed the limit of the secure sum, and the run would fail before its test
-RUINOUS = {"lr": 100, "rounds": 1, "batch_size": 210}
+RUINOUS = {"lr": 50, "rounds": 1, "epochs": 1, "batch_size": 315}
+#: a run that is no worse than the model from which it starts, and learns nothing
+IDLE = {"lr": 1e-9, "rounds": 1}
+WITH_RPM = {"start_from": None, "columns": ["temp", "vibration", "rpm"], "rounds": 4, "epochs": 10}
 HELD_BACK = 4
+#: the accuracy that a device may lose in a night without being named
+TOLERANCE = 0.03
 
 
-def readings(seed: int, rows: int) -> pd.DataFrame:
-    """Return a series whose state depends on its last four readings. More rows continue the same series."""
-    temp, vibration = np.random.default_rng(seed).normal((60, 20), (10, 5), (rows, 2)).round(2).T
-    strain = pd.Series(temp + 2 * vibration).rolling(WINDOW, min_periods=1).mean()
-    times = pd.date_range("2026-01-01", periods=rows, freq="min")
-    state = np.where(strain > 100, "worn", "fine")
-    return pd.DataFrame({"time": times, "temp": temp, "vibration": vibration, "state": state})
+def readings(seed: int, rows: int, *, changed_from: int, without_wear: Sequence[int] = ()) -> pd.DataFrame:
+    """Return a machine's readings, with no wear on some days. More rows continue the same series."""
+    noise = np.random.default_rng(seed).normal(size=(rows, 5))
+    numbers = np.arange(rows)
+    is_worn = (noise[:, 3] > 0.25) & ~np.isin(numbers // ROWS_PER_DAY, without_wear)
+    is_hot = is_worn & (noise[:, 4] > 0) & (numbers >= changed_from)
+    table = {
+        "time": pd.date_range("2026-01-01", periods=rows, freq="min"),
+        "temp": 60 + 3 * noise[:, 0] + 24 * is_hot,
+        "vibration": 20 + 2 * noise[:, 1] + 14 * (is_worn & ~is_hot),
+        "rpm": 1400 + 10 * noise[:, 2] - 80 * is_worn,
+        "state": np.where(is_worn, "worn", "fine"),
+    }
+    return pd.DataFrame(table).round({"temp": 2, "vibration": 2, "rpm": 0})
+
+
+def as_logged(table: pd.DataFrame, name: str, night: int) -> pd.DataFrame:
+    """Return a table with the columns that a device has in a night."""
+    return table if night >= NIGHT_OF_RPM and name not in WITHOUT_RPM else table.drop(columns="rpm")
 
 
 def readings_of(name: str, night: int) -> pd.DataFrame:
     """Return all that a device has logged before a night."""
-    table = readings(NAMES.index(name), ROWS_PER_DAY * (night + 1)).astype({"temp": object})
+    rows = ROWS_PER_DAY * (night + 1)
+    table = readings(NAMES.index(name), rows, changed_from=FIRST_CHANGED_ROW, without_wear=DAYS_WITHOUT_WEAR)
+    table = as_logged(table, name, night).astype({"temp": object})
     if name == SPIKING:
         table.loc[table.index.isin(SPIKES), "temp"] = 65535
     if name == DYING:
         table.loc[FIRST_DEAD_ROW:, "temp"] = "ERR"
+    return table
+
+
+def new_readings(night: int) -> pd.DataFrame:
+    """Return rows of a night's process, with wear and a spike. No device has trained on them."""
+    has_changed = ROWS_PER_DAY * night >= FIRST_CHANGED_ROW
+    table = readings(seed=99, rows=2000, changed_from=0 if has_changed else 2000)
+    table.loc[50, "temp"] = 65535
     return table
 
 
@@ -88,6 +123,12 @@ def plain_hits(model: Path, table: pd.DataFrame) -> np.ndarray:
     return plain_predictions(model, table) == table.state[WINDOW - 1 :].to_numpy()
 
 
+def accuracies_of(model: Path, table: pd.DataFrame) -> np.ndarray:
+    """Return a stored model's accuracy on all windows, and on those with wear."""
+    hits = plain_hits(model, table)
+    return np.array([hits.mean(), hits[table.state[WINDOW - 1 :] == "worn"].mean()])
+
+
 def checksum_of(model: Path) -> str:
     return hashlib.sha256((model / "model.npz").read_bytes()).hexdigest()
 
@@ -108,14 +149,12 @@ class Fleet(World):
     """The guide's hub in one folder, and each device in a subfolder with its name."""
 
     def __init__(self, folder: Path) -> None:
-        super().__init__(folder, dict.fromkeys(["hub", "cron", *NAMES], ""))
+        super().__init__(folder, dict.fromkeys(["hub", "cron", "second", *NAMES], ""))
         write_named_blocks(folder, GUIDE)
         self.nightly = yaml.safe_load((folder / "nightly.yaml").read_text("utf-8"))
         self.hub_folder = folder / "fleet" / "roleml-hub"
-        #: the readings on which each morning scores the models. No device has trained on them
-        self.new_readings = readings(seed=99, rows=2000)
-        self.new_readings.loc[50, "temp"] = 65535
-        self.new_readings.to_csv(folder / "new-readings.csv", index=False)
+        #: the hub's folder of the run whose model each device had at its last `check_morning`
+        self.previous: dict[str, Path] = {}
 
     def invite(self, broker_url: str, management_url: str) -> None:
         (self.folder / "devices.txt").write_text("\n".join(NAMES), encoding="utf-8")
@@ -132,11 +171,16 @@ class Fleet(World):
         self.log_readings(name, night)
 
     def log_readings(self, name: str, night: int) -> None:
-        readings_of(name, night).to_csv(self.folder / name / "readings.csv", index=False)
+        lines = readings_of(name, night).to_csv(index=False, lineterminator="\n").splitlines(keepends=True)
+        if name == TORN and len(lines) > TORN_ROW:  # one power cut was some time ago, and one just now
+            lines[TORN_ROW] = lines[TORN_ROW][:23]
+            lines.append(lines[-1][:13])
+        (self.folder / name / "readings.csv").write_text("".join(lines), encoding="utf-8")
 
     def start(self, name: str, **environment: str) -> None:
-        """Start the hub, a device, or the job of cron."""
+        """Start the hub, a device, the job of cron, or a second such job."""
         commands = {"hub": guide_command("fleet/hub.yaml"), "cron": cron_command()}
+        commands["second"] = [word.replace("nightly.yaml", "second.yaml") for word in cron_command()]
         with (self.folder / f"{name}.log").open("ab") as log:
             self.programs[name] = subprocess.Popen(
                 [sys.executable, "-m", "roleml", *commands.get(name, ["join", f"{name}.invitation"])],
@@ -160,15 +204,30 @@ class Fleet(World):
     def begin_night(self, night: int, **options: Any) -> None:
         for name in NAMES:
             self.log_readings(name, night)
-        training = self.nightly["federated"] | SIZES | options
-        write(self.folder / "nightly.yaml", self.nightly | {"federated": training})
+        self._write_run("nightly.yaml", options)
         (self.folder / "cron.log").write_text("", encoding="utf-8")
         self.start("cron")
+
+    def _write_run(self, file: str, options: dict[str, Any]) -> None:
+        """Write the guide's run with these options. None removes one."""
+        merged = self.nightly["federated"] | SIZES | options
+        training = {key: value for key, value in merged.items() if value is not None}
+        write(self.folder / file, self.nightly | {"federated": training})
+
+    def run_second_job(self, **options: Any) -> int:
+        """Submit another run while that of cron trains, and return its exit code."""
+        self._write_run("second.yaml", options)
+        self.until(lambda: "submitted as run" in self.log("cron"))
+        self.start("second")
+        return self.programs["second"].wait()
+
+    def output_of(self, job: str) -> str:
+        return " ".join(self.log(job).split())
 
     def end_night(self) -> tuple[int, Path]:
         """Wait for the job of cron. Return its exit code, and the hub's folder of the night's run."""
         code = self.programs["cron"].wait()
-        return code, max((self.hub_folder / "runs").iterdir(), key=lambda folder: int(folder.name))
+        return code, self.hub_folder / "runs" / re.findall(r"submitted as run (\d+)", self.log("cron"))[-1]
 
     def kill_hub_during_comparison(self) -> None:
         """Kill the hub once a first group of devices has compared the models, and start it again."""
@@ -194,22 +253,27 @@ class Fleet(World):
         model = self.model_in_use(name)
         return model is not None and model.name.startswith(f"run-{run.name}-")
 
-    def morning_accuracy(self, run: Path) -> float:
-        """Check that each online device gets a run's model and predicts with it. Return its accuracy."""
-        self.until(lambda: all(self.uses(name, run) for name in self.online()))
-        accuracies = set()
-        for name in self.online():
-            model = self.model_in_use(name)
-            assert checksum_of(model) == checksum_of(run)
-            # rounding may decide a window at the border between the states
-            assert sum(self.predictions(name) != plain_predictions(model, self.new_readings)) <= 1
-            accuracies.add(plain_hits(model, self.new_readings).mean())
-        (accuracy,) = accuracies
-        return accuracy
+    def check_morning(self, night: int, run: Path, keeping: Collection[str] = ()) -> None:
+        """Check that each online device predicts with a run's model, and is no worse off or is named.
 
-    def predictions(self, name: str) -> np.ndarray:
+        The devices in `keeping` must keep their previous models instead.
+        """
+        expected = {name: self.previous[name] if name in keeping else run for name in self.online()}
+        self.until(lambda: all(self.uses(name, model) for name, model in expected.items()))
+        table = new_readings(night)
+        for name, model in expected.items():
+            assert checksum_of(self.model_in_use(name)) == checksum_of(model)
+            assert len(self.predictions(name, "readings.csv", "--latest", "1")) == 1
+            as_logged(table, name, night).to_csv(self.folder / name / "new.csv", index=False)
+            # rounding may decide a window at the border between the states
+            assert sum(self.predictions(name, "new.csv") != plain_predictions(model, table)) <= 1
+            losses = accuracies_of(self.previous.get(name, model), table) - accuracies_of(model, table)
+            assert max(losses) <= TOLERANCE or name in self.needing_attention(), (night, name, losses)
+        self.previous |= expected
+
+    def predictions(self, name: str, file: str, *flags: str) -> np.ndarray:
         with contextlib.redirect_stdout(io.StringIO()) as output:
-            assert main(["predict", str(self.models_of(name)), str(self.folder / "new-readings.csv")]) == 0
+            assert main(["predict", str(self.models_of(name)), str(self.folder / name / file), *flags]) == 0
         return np.array([row["prediction"] for row in csv.DictReader(output.getvalue().splitlines())])
 
     def needing_attention(self) -> set[str]:
@@ -237,58 +301,79 @@ def check_comparison(run: Path, in_use: Path, night: int) -> None:
         assert comparison[key] == pytest.approx(hits.mean(), abs=3 / len(hits))
 
 
+def pass_night(fleet: Fleet, night: int, in_use: Path | None) -> tuple[Path, bool]:
+    """Run a night with its incident, and check its outcome. Return its run, and True if it is delivered."""
+    options = {RUINOUS_NIGHT: RUINOUS, NIGHT_OF_OVERLAP: {"rounds": 6}, NIGHT_OF_RPM: WITH_RPM}
+    fleet.begin_night(night, **options.get(night, {}))
+    if night == NIGHT_OF_KILL:
+        fleet.kill_hub_during_comparison()
+    if night == NIGHT_OF_OVERLAP:
+        assert fleet.run_second_job(**IDLE) == HELD_BACK, fleet.log("second")
+    code, run = fleet.end_night()
+    output = fleet.output_of("cron")
+
+    if night == RUINOUS_NIGHT:
+        assert (code, "it is worse than the model in use" in output) == (HELD_BACK, True), output
+    elif night in DAYS_WITHOUT_WEAR:
+        assert (code, "its test has no samples of 'worn'" in output) == (HELD_BACK, True), output
+        assert "With 'latest', a model forgets a class" in output
+    elif night in (1, NIGHT_OF_KILL, NIGHT_OF_OVERLAP, NIGHT_OF_RPM):
+        assert code == 0, output
+    else:  # the draws are random, so an ordinary night may be a little worse
+        assert code in (0, HELD_BACK), output
+    if night == DAYS_WITHOUT_WEAR[-1]:  # the held model has really begun to forget
+        assert accuracies_of(run, new_readings(night))[1] < accuracies_of(in_use, new_readings(night))[1]
+    if night == NIGHT_OF_KILL:
+        check_comparison(run, in_use, night)
+    if night == NIGHT_OF_OVERLAP:
+        reason = f"compared with the model of run {in_use.name}, but that of run {run.name} is in use now"
+        assert reason in fleet.output_of("second")
+    return run, code == 0
+
+
 @pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.broker
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(2400)
 def test_a_fleet_passes_ten_nights_without_a_person(fleet: Fleet) -> None:
-    delivered: list[Path] = []
-    accuracies: list[float] = []
+    runs: dict[int, Path] = {}
+    in_use = None
     for night in range(1, 11):
         if night == NIGHTS_AWAY.start:
             fleet.end(TRAVELLING)
         if night == NIGHTS_AWAY.stop:
             assert fleet.needing_attention() == {DYING, TRAVELLING}
-            assert not fleet.uses(TRAVELLING, delivered[-1])
+            assert not fleet.uses(TRAVELLING, in_use)
             fleet.start_all(TRAVELLING)
-            assert fleet.morning_accuracy(delivered[-1]) == accuracies[-1]
-
-        fleet.begin_night(night, **(RUINOUS if night == RUINOUS_NIGHT else {}))
-        if night == NIGHT_OF_KILL:
-            fleet.kill_hub_during_comparison()
-        code, run = fleet.end_night()
-
-        if night == RUINOUS_NIGHT:
-            assert code == HELD_BACK, fleet.log("cron")
-            assert "it is worse than the model in use" in " ".join(fleet.log("cron").split())
-            assert plain_hits(run, fleet.new_readings).mean() < accuracies[0]
-            ruinous = run
-        elif night <= NIGHT_OF_KILL:
-            assert code == 0, fleet.log("cron")
-        else:  # the draws are random, so an ordinary night may be a little worse
-            assert code in (0, HELD_BACK), fleet.log("cron")
-        if night == NIGHT_OF_KILL:
-            check_comparison(run, delivered[-1], night)
-        if code == 0:
-            delivered.append(run)
+            fleet.check_morning(night - 1, in_use)
+        runs[night], is_delivered = pass_night(fleet, night, in_use)
+        if is_delivered:
+            in_use = runs[night]
         assert fleet.online() == [name for name in NAMES if name != TRAVELLING or night not in NIGHTS_AWAY]
-        accuracies.append(fleet.morning_accuracy(delivered[-1]))
+        if night == NIGHT_OF_RPM:
+            refusal = f"{len(WITHOUT_RPM)} failed (its table has no column 'rpm'"
+            fleet.until(lambda text=refusal: text in " ".join(fleet.run("runs", "--broker").split()))
+        fleet.check_morning(night, in_use, keeping=WITHOUT_RPM if night == NIGHT_OF_RPM else ())
 
-    assert len(delivered) >= 6
-    assert 0.7 < accuracies[0] < accuracies[-1]
-    temp = json.loads((delivered[-1] / "predictor.json").read_text("utf-8"))["schema"]["inputs"][0]
-    assert (temp["mean"], temp["std"]) == pytest.approx((60, 10), abs=1)  # without the spikes
-    assert fleet.needing_attention() == {DYING}
+    # The devices that never got `rpm` have learnt the changed process, and still know wear.
+    changed = new_readings(night=10)
+    assert accuracies_of(runs[NIGHT_OF_KILL], changed)[1] < 0.8
+    assert min(accuracies_of(fleet.previous[DYING], changed)) > 0.95
+    assert min(accuracies_of(runs[NIGHT_OF_RPM], changed)) > 0.95
+    temp = json.loads((fleet.previous[DYING] / "predictor.json").read_text("utf-8"))["schema"]["inputs"][0]
+    assert (temp["mean"], temp["std"]) == pytest.approx((60, 3), abs=0.5)  # without the spikes
+    assert fleet.needing_attention() == WITHOUT_RPM
     for name in NAMES:
         audit_log = "".join(file.read_text("utf-8") for file in fleet.folder.glob(f"{name}/*/*.jsonl"))
-        assert checksum_of(delivered[-1]) in audit_log
-        assert checksum_of(ruinous) not in audit_log
+        assert checksum_of(fleet.previous[name]) in audit_log
+        assert checksum_of(runs[RUINOUS_NIGHT]) not in audit_log
 
-    fleet.run(*guide_command("roleml deliver")[:-1], delivered[0].name)
-    assert fleet.morning_accuracy(delivered[0]) == accuracies[0]
+    fleet.previous = {}  # the owner chooses a worse model
+    fleet.run(*guide_command("roleml deliver")[:-1], runs[1].name)
+    fleet.check_morning(10, runs[1])
 
     fleet.end(REFLASHED)
     fleet.flash(REFLASHED, night=10)
     fleet.start_all(REFLASHED)
-    assert fleet.morning_accuracy(delivered[0]) == accuracies[0]
+    fleet.check_morning(10, runs[1])
     assert fleet.online() == NAMES
