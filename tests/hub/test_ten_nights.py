@@ -55,7 +55,7 @@ NIGHTS_AWAY = range(3, 8)
 DAYS_WITHOUT_WEAR = range(6, 9)
 #: only two steps, since more would exceed the limit of the secure sum, and the run would fail before its test
 RUINOUS = {"lr": 50, "rounds": 1, "epochs": 1, "batch_size": 315}
-#: a run that is no worse than the model from which it starts, and learns nothing
+#: a run that learns nothing, so it is as good as the model from which it starts
 IDLE = {"lr": 1e-9, "rounds": 1}
 WITH_RPM = {"start_from": None, "columns": ["temp", "vibration", "rpm"], "rounds": 4, "epochs": 10}
 HELD_BACK = 4
@@ -254,7 +254,7 @@ class Fleet(World):
         return model is not None and model.name.startswith(f"run-{run.name}-")
 
     def check_morning(self, night: int, run: Path, keeping: Collection[str] = ()) -> None:
-        """Check that each online device predicts with a run's model, and is no worse off or is named.
+        """Check that each online device predicts with a run's model, and loses little or is named.
 
         The devices in `keeping` must keep their previous models instead.
         """
