@@ -152,6 +152,8 @@ class Fleet(World):
         super().__init__(folder, dict.fromkeys(["hub", "cron", "second", *NAMES], ""))
         write_named_blocks(folder, GUIDE)
         self.nightly = yaml.safe_load((folder / "nightly.yaml").read_text("utf-8"))
+        (conditions,) = re.findall(r"`(deliver_if: .*?all-classes.*?)`", GUIDE.read_text("utf-8"))
+        self.nightly["fleet"] |= yaml.safe_load(conditions)
         self.hub_folder = folder / "fleet" / "roleml-hub"
         #: the hub's folder of the run whose model each device had at its last `check_morning`
         self.previous: dict[str, Path] = {}
