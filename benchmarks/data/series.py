@@ -19,13 +19,14 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import pandas as pd
 
 from benchmarks.rows import Row, at_most, report, write
 from roleml import federated
+from roleml.library.data.baseline import baseline_of
 
 #: the options beyond those for the series, which the validation loss has chosen
 SETTINGS: dict[str, dict[str, Any]] = {"ett": {}, "cmapss": {}, "skab": {"lr": 1.0}}
@@ -40,15 +41,26 @@ print(pathlib.Path("/proc/self/status").read_text())
 """
 
 
-def forecast(data: Path, folder: Path, **settings: Any) -> tuple[float, float]:
-    """Return the validation loss and the test's mean absolute error for 24 hours of oil temperature."""
+class Measured(NamedTuple):
+    validation_loss: float
+    score: float
+    #: the figures that stand beside the score, such as its baselines, by name
+    beside: dict[str, float]
+
+
+def forecast(data: Path, folder: Path, **settings: Any) -> Measured:
+    """Measure the test's mean absolute error for 24 hours of oil temperature."""
     stations = [str(data / f"{name}.csv.gz") for name in ("ETTh1", "ETTh2")]
     run = federated.train("mlp", stations, target="OT", window=96, horizon=24, **settings)
-    return _validation_loss(run), run.result["test_mae"]
+    beside = {
+        "last value": run.result["clients.test_mae.baseline"],
+        "seasonal": run.result["test_mae.seasonal"],
+    }
+    return Measured(_validation_loss(run), run.result["test_mae"], beside)
 
 
-def remaining_life(data: Path, folder: Path, **settings: Any) -> tuple[float, float]:
-    """Return the validation loss, and the RMSE of the official test: each engine's last window, uncapped."""
+def remaining_life(data: Path, folder: Path, **settings: Any) -> Measured:
+    """Measure the RMSE of the official test: each engine's last window, uncapped."""
     engines = _read_engines(data / "train_FD001.txt.gz")
     life = engines.groupby("engine")["cycle"].transform("max") - engines["cycle"]
     engines["life"] = life.clip(upper=LONGEST_LIFE)
@@ -58,8 +70,13 @@ def remaining_life(data: Path, folder: Path, **settings: Any) -> tuple[float, fl
     run = federated.train("mlp", engines, target="life", task="regression", **options, **settings)
     answers = pd.DataFrame(run.predict(_read_engines(data / "test_FD001.txt.gz")))
     predicted = answers.groupby("series", sort=False)["prediction"].last().to_numpy()
-    errors = predicted - np.loadtxt(data / "RUL_FD001.txt.gz")
-    return _validation_loss(run), float(np.sqrt(np.mean(errors**2)))
+    truth = np.loadtxt(data / "RUL_FD001.txt.gz")
+    mean = engines["life"][(engines["split"] == "train") & (engines["cycle"] >= 30)].mean()
+    return Measured(_validation_loss(run), _rmse(predicted - truth), {"mean label": _rmse(mean - truth)})
+
+
+def _rmse(errors: Any) -> float:
+    return float(np.sqrt(np.mean(errors**2)))
 
 
 def _read_engines(file: Path) -> pd.DataFrame:
@@ -67,8 +84,8 @@ def _read_engines(file: Path) -> pd.DataFrame:
     return pd.DataFrame(np.loadtxt(file), columns=names).astype({"engine": int, "cycle": int})
 
 
-def anomalies(data: Path, folder: Path, **settings: Any) -> tuple[float, float]:
-    """Return the validation loss and the test's AUC. In each file, 350 rows train and 50 validate."""
+def anomalies(data: Path, folder: Path, **settings: Any) -> Measured:
+    """Measure the test's AUC and its flagged shares. In each file, 350 rows train and 50 validate."""
     pumps = folder / "pumps"
     pumps.mkdir(exist_ok=True)
     for file in sorted(data.glob("skab/*/*.csv.gz")):
@@ -76,7 +93,12 @@ def anomalies(data: Path, folder: Path, **settings: Any) -> tuple[float, float]:
         table["split"] = np.select([table.index < 350, table.index < 400], ["train", "validation"], "test")
         table.to_csv(pumps / f"{file.parent.name}-{file.name.removesuffix('.gz')}", index=False)
     run = federated.train("mlp", pumps, target=False, window=30, anomalies="anomaly", **settings)
-    return _validation_loss(run), run.result["test_auc"]
+    assert run.data is not None
+    baseline = baseline_of(run.data, "test")
+    assert baseline is not None
+    beside = {f"flagged {group}": run.result[f"test_flagged.{group}"] for group in ("normal", "marked")}
+    beside["distance from the mean"] = baseline.scores["auc"]
+    return Measured(_validation_loss(run), run.result["test_auc"], beside)
 
 
 def _validation_loss(run: federated.Trained) -> float:
@@ -84,7 +106,7 @@ def _validation_loss(run: federated.Trained) -> float:
 
 
 #: for each data set: its training, the name of its score, and its target
-TASKS: dict[str, tuple[Callable[..., tuple[float, float]], str, float]] = {
+TASKS: dict[str, tuple[Callable[..., Measured], str, float]] = {
     "ett": (forecast, "ETT, seven columns: mean absolute error", 2.6),
     "cmapss": (remaining_life, "C-MAPSS FD001: RMSE", 17.5),
     "skab": (anomalies, "SKAB: AUC", 0.82),
@@ -98,8 +120,10 @@ def score_row(name: str, data: Path, folder: Path, seeds: int, settings: dict[st
     results = [
         train(data, folder, seed=seed, output=folder / f"{name}{seed}", **common) for seed in range(seeds)
     ]
-    losses, scores = np.array(results).T
+    losses, scores = np.array([(each.validation_loss, each.score) for each in results]).T
     absolute = f"{scores.min():.3f} to {scores.max():.3f}; validation loss {losses.mean():.4g}"
+    for figure in results[0].beside:
+        absolute += f"; {figure} {np.mean([each.beside[figure] for each in results]):.3f}"
     if name == "skab":
         return Row(title, scores.min(), f"at least {target}", bool(scores.min() >= target), absolute, True)
     return at_most(title, float(scores.max()), target, absolute)

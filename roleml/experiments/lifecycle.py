@@ -43,8 +43,8 @@ from roleml.runs.notes import RunNotes, add_notes
 from roleml.runs.options import OPTIONS, ROUND_SHAPE
 from roleml.runs.place import AT_HUB
 from roleml.runs.privacy import record_guarantee
-from roleml.runs.reading.scores import Scores
 from roleml.runs.run import RESUME_WARNING, Run, may_have_old_losses
+from roleml.runs.series_result import SeriesResult
 from roleml.runs.settings import replaced, settings
 from roleml.runs.tracking import require_trackers, tracked
 from roleml.runs.user_code import own_code
@@ -231,17 +231,27 @@ def end_run(
     delete_file(run.folder / PREDICTOR)  # it describes an earlier model
     if description is not None:
         save_predictor(experiment, run.folder, description)
+    series = SeriesResult.of(outcome.result)
     if value_at(run.details, OPTIONS, "test_only"):  # it saves no model that would name the classes
         classes = value_at(outcome.result, "classes") or ()
         replace(RunNotes.read(run.folder), classes=classes).write(run.folder)
-        add_notes(run.folder, (), caveats_against_totals(Scores.of(outcome.result).headline))
+        add_notes(run.folder, (), [*caveats_against_totals(series.tested), *series.caveats()])
     if AT_HUB in run.details and OPTIONS in run.details and isinstance(outcome.result, Mapping):
         from roleml.runs.baseline_lines import baseline_of_totals  # needs NumPy, as such a run does
 
-        tested = Scores.of(outcome.result).headline
-        lines = baseline_of_totals(tested, RunNotes.read(run.folder).classes)
-        add_notes(run.folder, lines, caveats_against_totals(tested))
+        lines = [*baseline_of_totals(series.tested, RunNotes.read(run.folder).classes), *series.lines()]
+        add_notes(run.folder, lines, [*caveats_against_totals(series.tested), *series.caveats()])
     replace_text(run.folder / OUTCOME, replace(outcome, run=run).to_json() + "\n")
+
+
+def add_to_result(outcome: Outcome, scores: Mapping[str, float]) -> None:
+    """Add scores that were measured after a recorded run to its result, in `outcome` and in its folder."""
+    run = outcome.run
+    assert run is not None
+    outcome.result.update(scores)
+    run.result = outcome.result
+    run.save()
+    replace_text(run.folder / OUTCOME, outcome.to_json() + "\n")
 
 
 def _execute_unrecorded(experiment: Experiment, execute: Execute) -> Outcome:

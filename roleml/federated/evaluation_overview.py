@@ -9,11 +9,13 @@ from typing import Any
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.compiling.testing import unused_options_note
 from roleml.federated.overview import Overview
+from roleml.federated.series_scores import SeriesFindings
 from roleml.runs.baseline_lines import baseline_of_totals
 from roleml.runs.folder import PAGE
 from roleml.runs.notes import Line, RunNotes
 from roleml.runs.reading.scores import Scores
 from roleml.runs.result_lines import as_table
+from roleml.runs.series_result import SeriesResult
 from roleml.shared.paths import relative_path
 from roleml.shared.units import counted
 
@@ -36,6 +38,10 @@ class EvaluationOverview(Overview):
         if note:
             yield "note", note
         yield from (("warning", text) for text in (*data.warnings, *self._validated.warnings))
+
+    def _measure_series(self, outcome: Outcome, split: str | None) -> None:
+        """Keep the line of a forecast's seasonal baseline, which the clients have measured."""
+        self._series_findings = SeriesFindings({}, list(SeriesResult.of(outcome.result).lines()), ())
 
     def _baseline_lines(self, scores: Scores, folder: Path) -> Iterator[Line]:
         """Yield the baseline and the rare classes of the tested samples, since there is no training part."""

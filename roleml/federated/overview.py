@@ -19,6 +19,7 @@ from roleml.core.actor import rng_state
 from roleml.core.advisories import advisory
 from roleml.experiments.device_profiles import describe_device, has_visible_outages
 from roleml.experiments.experiment import Experiment
+from roleml.experiments.lifecycle import add_to_result
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.choices.schedules import describe_schedule
 from roleml.experiments.short_form.compiling.description import ModelDescription
@@ -29,6 +30,7 @@ from roleml.experiments.short_form.looking.tested_model import tested_model
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
 from roleml.federated.series_files import SeriesFiles
+from roleml.federated.series_scores import SeriesFindings
 from roleml.library.architectures.serverless import Serverless
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.clients import ClientNames
@@ -137,6 +139,7 @@ class Overview:
         """The data, the clients, the model and the rounds, as a text."""
         self._printed_warnings: list[str] = []
         self._series_lines: list[Line] = []
+        self._series_findings = SeriesFindings({}, (), ())
         self.verbose = False
         """True if the final summary has all hints, such as how to compare the run with others."""
         self.warnings_on_screen: Collection[str] = ()
@@ -419,26 +422,40 @@ class Overview:
         assert outcome.run is not None
         folder = outcome.run.folder
         scores = Scores.of(outcome.result)
-        self._series_lines = self._write_series_files(folder)
-        lines = [*self._pretrained_lines(), *self._baseline_lines(scores, folder), *self._series_lines]
+        self._measure_series(outcome, self._tested_split(scores))
+        findings = self._series_findings
+        if findings.scores:
+            add_to_result(outcome, findings.scores)
+        lines = [*self._pretrained_lines(), *self._baseline_lines(scores, folder)]
+        lines += [*findings.lines, *self._series_lines]
         if self.partial:
             lines.append(("note", _CANNOT_PREDICT))
-        notes = RunNotes.read(folder).with_lines(lines).with_caveats(self._data_caveats(scores))
+        notes = RunNotes.read(folder).with_lines(lines)
+        notes = notes.with_caveats([*self._data_caveats(scores), *findings.caveats])
         if self.plan.data is not None and self._model.file is not None:
             notes = replace(notes, classes=self._class_names(self.plan.data, folder))
         notes.write(folder)
 
-    def _write_series_files(self, folder: Path) -> list[Line]:
-        """Store the clients' thresholds or some forecasts, if the run has any. Return the summary's lines."""
+    def _measure_series(self, outcome: Outcome, split: str | None) -> None:
+        """Store the clients' thresholds or some forecasts, and keep what the summary says about them."""
+        assert outcome.run is not None
+        folder = outcome.run.folder
         data = self.plan.data
         if (
             not isinstance(data, SeriesData)
             or not data.schema.target_shape
             or not (folder / PREDICTOR).exists()
         ):
-            return []
+            return
         with importing_from([self.plan.folder]):
-            return SeriesFiles(self.model, data, folder, is_partial=self.partial).write()
+            files = SeriesFiles(self.model, data, folder, is_partial=self.partial)
+            self._series_lines = files.write()
+        if self._known_data is None or split is None:
+            return
+        if data.schema.reconstructs:
+            self._series_findings = SeriesFindings.of_flags(files.flag_terms, outcome.result)
+        else:
+            self._series_findings = SeriesFindings.of_forecast(data, split, outcome.result)
 
     def _result_lines(self, outcome: Outcome) -> Iterator[Line]:
         """Yield the lines of the final summary with the scores, baselines, privacy budget and cost."""
@@ -447,7 +464,7 @@ class Overview:
         yield from self._pretrained_lines()
         yield from score_lines(
             result,
-            self._baseline_lines(result.scores, outcome.stored.folder),
+            [*self._baseline_lines(result.scores, outcome.stored.folder), *self._series_findings.lines],
             has_held_out_clients=data is not None and bool(data.parts.held_out),
         )
         yield from self._series_lines

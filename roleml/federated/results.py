@@ -15,7 +15,7 @@ from roleml.library.caveats import Caveat
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.runs.reading.reader import Run
-from roleml.shared.intervals import ENDS
+from roleml.shared.intervals import ENDS, FLAGGED, SEASONAL
 from roleml.shared.named import with_objects
 
 #: the options of a training with which a later test builds and scores the same model
@@ -139,6 +139,6 @@ def _with_simulated_names(metrics: Mapping[str, Any]) -> dict[str, Any]:
     added = {}
     for name, value in metrics.items():
         short_name = name.removeprefix(CLIENTS)
-        if "." not in short_name or short_name.endswith(ENDS):
+        if "." not in short_name or short_name.endswith((*ENDS, SEASONAL)) or FLAGGED in short_name:
             added[short_name] = value
     return added | dict(metrics)

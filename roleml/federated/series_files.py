@@ -16,6 +16,7 @@ from roleml.library.models.files import load_params, model_file, set_saved_param
 from roleml.library.models.turns import on_device
 from roleml.library.prediction.calibration import OWN, Calibration, has_scores, write_calibrations
 from roleml.library.prediction.client_weights import read_client_weights, stored_clients
+from roleml.library.prediction.flag_counts import flag_terms
 from roleml.runs.notes import Line, RunNotes
 from roleml.runs.report.forecasts import ForecastExample, write_forecast_examples
 from roleml.runs.result_lines import format_number
@@ -37,6 +38,8 @@ class SeriesFiles:
         self._is_partial = is_partial
         self._notes = RunNotes.read(folder)
         self._personal_clients = stored_clients(folder, self._notes.clients)
+        #: the `flag_terms` of each calibration that decides on test samples; `write` counts them
+        self.flag_terms: list[dict[str, Array]] = []
 
     def write(self) -> list[Line]:
         """Write the files, and return the lines that they add to the run's summary."""
@@ -59,18 +62,30 @@ class SeriesFiles:
             set_saved_params(self._model, weights, "the client's file")
 
     def _calibrate(self) -> dict[str, Calibration]:
-        """Return each client's calibration. Data that RoleML has divided also get one for all their rows."""
+        """Return each client's calibration. Data that RoleML has divided also get one for all their rows.
+
+        Count the flags as `predict` gives them: by default, or for each client if it has a personal model.
+        """
         data = self._data
         found = {}
         if not data.parts.natural and not self._is_partial:
             found[OWN] = Calibration.measure(self._model, data)
+            if not self._personal_clients:
+                self._count_flags(found[OWN], None)
         for number, name in enumerate(data.parts.names):
             if name in self._personal_clients:
                 self._load(name)
                 found[name] = replace(Calibration.measure(self._model, data, number), is_personal=True)
+                self._count_flags(found[name], number)
             elif not self._personal_clients and not self._is_partial:
                 found[name] = Calibration.measure(self._model, data, number)
+                if OWN not in found:
+                    self._count_flags(found[name], number)
         return found
+
+    def _count_flags(self, calibration: Calibration, client: int | None) -> None:
+        if self._data.size("test", client) and has_scores(self._model):
+            self.flag_terms.append(flag_terms(self._model, self._data, calibration, client))
 
     def _forecast_examples(self) -> list[ForecastExample]:
         """Return the latest forecasts for the test set, for the first series of some clients."""

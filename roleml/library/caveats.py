@@ -59,6 +59,13 @@ class CaveatKind(str, Enum):
     BEST_LAYERS_MISSING = "best-layers-missing"
     KEYS_NOT_VERIFIED = "keys-not-verified"
     COMPARED_ON_TRAINED_ROWS = "compared-on-trained-rows"
+    WORSE_THAN_SEASONAL = "worse-than-seasonal"
+    WORSE_THAN_SEASONAL_DIVIDED = "worse-than-seasonal-divided"
+    SEASONAL_NOT_MEASURED = "seasonal-not-measured"
+    MANY_FALSE_ALARMS = "many-false-alarms"
+    FLAGS_NOT_MEASURED = "flags-not-measured"
+    FLAGS_NEED_SECURE_SUM = "flags-need-secure-sum"
+    FLAGS_MAY_BE_MISSING = "flags-may-be-missing"
 
 
 class SiteAbsence(str, Enum):
@@ -197,6 +204,36 @@ _TEXTS = {
         "the model scores clearly worse than a trivial baseline, such as a constant prediction. Unless it "
         "favours a rare class on purpose, check the scales of its inputs and target, its loss, its learning "
         "rate, and any DP noise"
+    ),
+    CaveatKind.WORSE_THAN_SEASONAL: (
+        "the forecast is clearly worse than the seasonal baseline, which repeats the last season. Train for "
+        "more 'rounds' or 'epochs', or try another 'lr' or a linear model"
+    ),
+    CaveatKind.WORSE_THAN_SEASONAL_DIVIDED: (
+        "the forecast is clearly worse than the seasonal baseline, which repeats the last season. RoleML has "
+        "divided the data, so each client trains on only a part: try 'clients: 1', or more 'rounds' or "
+        "'epochs'"
+    ),
+    CaveatKind.SEASONAL_NOT_MEASURED: (
+        "the result has no seasonal baseline, since a site did not measure it; older sites cannot, so "
+        "install RoleML 1.3.0 or later on all of them"
+    ),
+    CaveatKind.MANY_FALSE_ALARMS: (
+        "the threshold flags far more test samples than it aims at. Unless they are unmarked anomalies, "
+        "expect as many false alarms. Train on rows that cover all normal operation, 'ignore' columns that "
+        "drift, or set a higher 'threshold' for predictions"
+    ),
+    CaveatKind.FLAGS_NOT_MEASURED: (
+        "the share of false alarms is unknown, since a site did not count its flags; older sites cannot, so "
+        "install RoleML 1.3.0 or later on all of them"
+    ),
+    CaveatKind.FLAGS_NEED_SECURE_SUM: (
+        "the share of false alarms is unknown, since a count of flags would reveal a site's threshold; to "
+        "measure it, add secure-sum to 'updates'"
+    ),
+    CaveatKind.FLAGS_MAY_BE_MISSING: (
+        "a flagged share may lack some sites: under the privacy rule 'min_count' of {sites}, a site adds "
+        "nothing to it if only a few of its samples are flagged, or only a few are not"
     ),
     CaveatKind.CLASSES_NOT_TESTED: (
         "the scores include no samples of {names}, so they do not show whether the model recognises any"

@@ -18,7 +18,7 @@ FORMAT = 1
 Line = tuple[str, str]
 
 #: The labels of the summary lines that are stored, in the order in which a report shows them.
-STORED_LABELS = ("baseline", "before", "rare class", "held out", "warning", "note")
+STORED_LABELS = ("baseline", "flagged", "before", "rare class", "held out", "warning", "note")
 
 
 @dataclass(frozen=True)

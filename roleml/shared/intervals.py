@@ -16,6 +16,11 @@ ENDS = (".ci_low", ".ci_high")
 R2_REFERENCE = "r2_reference"
 #: the suffix of a constant prediction's score, as in `test_rmse.baseline`
 OF_BASELINE = ".baseline"
+#: the suffix of the seasonal baseline's score, as in `test_mae.seasonal`
+SEASONAL = ".seasonal"
+#: the start of the name of a flagged share, as in `test_flagged.normal`, and the end for the intended share
+FLAGGED = "flagged."
+NOMINAL = "nominal"
 #: the metrics whose values are between 0 and 1
 SHARES = ("accuracy", "f1", "precision", "recall", "auc")
 _NORMAL = statistics.NormalDist().inv_cdf((1 + LEVEL) / 2)

@@ -15,6 +15,7 @@ from roleml.runs.reading.reader import Run
 from roleml.runs.reading.result import Site
 from roleml.runs.report.result import result_of
 from roleml.runs.result_lines import caveat_lines, cost_lines, participation_lines, score_lines
+from roleml.runs.series_result import SeriesResult
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import counted, some_of
 
@@ -29,7 +30,8 @@ def summary_lines(run: Run) -> Iterator[Line]:
     from roleml.runs.baseline_lines import baseline_of_totals  # needs NumPy, unlike other runs
 
     result = run.result
-    yield from score_lines(result, baseline_of_totals(result.scores.headline, result.classes))
+    baseline = baseline_of_totals(result.scores.headline, result.classes)
+    yield from score_lines(result, [*baseline, *SeriesResult.of(run.returned).lines()])
     paired = PairedScores.of(run.returned)
     if paired is not None:
         yield "compared", str(paired)

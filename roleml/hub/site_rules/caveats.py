@@ -7,12 +7,14 @@ from collections.abc import Collection, Mapping
 from roleml.hub.common.checksums import joint_checksum
 from roleml.hub.common.releases import REPLACES_INPUTS, REPLACES_TARGETS, is_before
 from roleml.hub.common.submission import Study
-from roleml.hub.site_rules.proposal import Proposal, readings_in
+from roleml.hub.site_rules.proposal import Proposal, readings_in, reconstructs
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.rounds.metrics import part_of
-from roleml.runs.config_reader import class_of, element_of, is_class, is_named, roles_in
+from roleml.runs.config_reader import class_of, element_of, find_step, is_class, is_named, roles_in, steps_of
+from roleml.runs.reading.scores import Scores
+from roleml.runs.series_result import SeriesResult
 from roleml.shared.collections.nested import value_at
 
 
@@ -91,6 +93,27 @@ def changed_data_caveats(study: Study, changed_sites: Collection[str], result: o
     if not changed_sites or not has_scores or is_test_only:
         return []
     return [Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS, sites=tuple(sorted(changed_sites)))]
+
+
+def series_caveats(study: Study, sites: Collection[str], result: object) -> list[Caveat]:
+    """Return the caveat that a test lacks the seasonal baseline or the flagged share, or may lack some sites.
+
+    `sites` are those with the rule `min_count`.
+    """
+    basis = Scores.of(result).basis
+    if basis is None or basis.part != "test" or not study.short:  # other roles may have tests of their own
+        return []
+    series = SeriesResult.of(result)
+    if series.tested.last_value_scores():
+        return [] if series.seasonal else [Caveat(CaveatKind.SEASONAL_NOT_MEASURED)]
+    roles = roles_in(study.config)
+    if any(is_class(role, "tester") for role in roles) or not any(map(reconstructs, readings_in(roles))):
+        return []
+    if series.flagged:
+        return _caveats_naming({CaveatKind.FLAGS_MAY_BE_MISSING: set(sites)})
+    if find_step("secure-sum", steps_of(roles)) is None:
+        return [Caveat(CaveatKind.FLAGS_NEED_SECURE_SUM)]
+    return [Caveat(CaveatKind.FLAGS_NOT_MEASURED)]
 
 
 def earlier_site_caveats(study: Study, earlier: Collection[str], unstoring: Collection[str]) -> list[Caveat]:

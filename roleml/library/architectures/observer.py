@@ -32,6 +32,7 @@ from roleml.library.rounds.results.evaluation import Evaluation
 from roleml.library.rounds.results.personal_models import OwnModels
 from roleml.library.rounds.results.stopping import Best, Progress
 from roleml.library.rounds.round import Round
+from roleml.shared.intervals import SEASONAL
 
 #: the most models of clients that are tested on the observer's data: in a round, and for the result
 SAMPLE = 32
@@ -260,7 +261,7 @@ class Observer(Coordinator):
         )
         for name, actor in self.__own_tests.worst_clients.items():
             self._round_tests.worst_clients[for_model(name, OWN)] = actor
-        return {for_model(name, OWN): value for name, value in metrics.items()}
+        return {for_model(name, OWN): value for name, value in metrics.items() if not name.endswith(SEASONAL)}
 
     def __test_own_models(
         self, most: int, dataset: Any, prefix: str, part: str | None = None

@@ -31,6 +31,7 @@ from roleml.library.data.series.reconstruction import (
     without_rare_marks,
 )
 from roleml.library.data.series.schemas import series_schema
+from roleml.library.data.series.seasonal import SeasonalWindows
 from roleml.library.data.series.timeline import spans
 from roleml.library.data.series.usual_steps import UsualSteps
 from roleml.library.data.series.window_source import NamedSeries, WindowSource, places_in_files
@@ -75,6 +76,8 @@ class SeriesShare(Share):
 
     #: None if the targets are the inputs
     forecasts: Forecasts | None = None
+    #: the name of the split
+    part = "all"
 
     def read(self, positions: Sequence[int] | Array) -> tuple[Array, Array]:
         indices = self.indices[np.asarray(positions, int)]
@@ -160,6 +163,7 @@ class SeriesData(Data):
         number = self._client_number(client) if self.clients else None
         transform = BatchTransform(self.schema, part, self.options)
         share = SeriesShare(self._take, indices, None, self.schema, transform, data=self, client=number)
+        share.part = part
         share.forecasts = self.forecasts
         counted = self._counted(part, client)
         if self._owners is not None:
@@ -174,6 +178,19 @@ class SeriesData(Data):
         if floors().least_rows == 1:
             return np.empty(0, int)
         return counted_indices(self.parts, part, client, self.indices(part, client))
+
+    def seasonal_windows(self, part: str, client: int | None) -> SeasonalWindows:
+        """Return a forecast's windows in a split, after the replacements of a site's rule `min_count`."""
+        forecasts = self.forecasts
+        assert forecasts is not None
+        schema = self.schema
+        of_targets = replace(schema, inputs=schema.inputs[-len(schema.target) :])
+        read_past = self.source.encoder(of_targets, replace(self.options, normalize=False))
+        counted = self._counted(part, client)
+        if len(counted):
+            read_past = self.source.without_rare_values(read_past, counted)
+            forecasts = forecasts.without_rare_values(counted)
+        return SeasonalWindows(self.indices(part, client), schema.window, read_past, forecasts)
 
     def labels(self, indices: Array) -> Array:
         if self.forecasts is not None:
@@ -271,6 +288,13 @@ class SeriesData(Data):
         assert self.calibrated_series is not None
         names, numbers = self.calibrated_series
         return np.asarray(indices[numbers[indices] == names.index(series)])
+
+    def own_indices(self, part: str, client: int | None) -> Array:
+        """Return a client's samples in a split, without those that it tests for clients that are held out."""
+        indices = self.indices(part, client)
+        if client is None or self._owners is None:
+            return indices
+        return np.asarray(indices[self._owners[indices] == client])
 
     def own_inputs(self, owner: int | None, series: str | None = None) -> list[Input]:
         """Return the input columns with the scales of a client's training rows, or of all with None.

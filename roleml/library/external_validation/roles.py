@@ -17,11 +17,13 @@ from roleml.library.analytics.terms import TermClient, Terms, TermServer
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.batching.batches import Batches
 from roleml.library.data.common.reader_tools import Array
+from roleml.library.data.series_data import SeriesShare
 from roleml.library.data.splits.holdout import NO_GROUP
 from roleml.library.external_validation.caveats import column_caveats, left_out_caveats
 from roleml.library.floors import has_effect
 from roleml.library.models.bases import Testable
 from roleml.library.recorder.entries import untested_values
+from roleml.library.scoring.series_terms import seasonal_terms
 from roleml.library.scoring.sums import client_terms, scores_from_terms
 from roleml.library.scoring.tally import Tally, check_scores, hide_scores_by_class
 from roleml.shared.intervals import OF_BASELINE
@@ -72,6 +74,9 @@ class ModelTester(TermClient):
         with_pixels = is_simulated(self) and not self._needs_secure_sum()
         with rng_state.seeded("test"):
             terms = client_terms(model, batches_of, groups, self._scores, with_pixels=with_pixels)
+        share = getattr(self.dataset(), "dataset", None)
+        if self._scores and isinstance(share, SeriesShare):
+            terms |= seasonal_terms(share.data, share.part, share.client)
         self.on_scores(scores_from_terms(terms, self._scores))
         return terms
 

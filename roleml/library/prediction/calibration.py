@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.common.reader_tools import blocks
+from roleml.library.data.common.reader_tools import Array, blocks
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.strings import some
 from roleml.library.data.series.reconstruction import anomaly_scores
@@ -80,14 +80,26 @@ class Calibration:
         quantile = data.options.anomaly_quantile or DEFAULT_QUANTILE
         threshold = None
         if has_scores(model):
-            batches = map(data.own_reader(split, client), blocks(indices, data.options.batch_size))
-            with on_device(model):
-                scores = [anomaly_scores(as_array(model.scores(x)), x) for x in batches]
-            threshold = float(np.quantile(np.concatenate(scores), quantile))
+            threshold = float(np.quantile(_scores_of(model, data, split, client, indices), quantile))
         inputs = data.own_inputs(client, series)
         measured = (column for column in inputs if column.kind in ("number", "date"))
         scales = {column.name: [column.mean, column.std] for column in measured}
         return Calibration(scales, threshold, quantile, len(indices), split)
+
+    def flag(self, model: Any, data: SeriesData, split: str, client: int | None) -> tuple[Array, Array]:
+        """Return those samples of a client's split that have a threshold, and True for each one above it.
+
+        This calibration must have been measured on the same `data` and `client`.
+        """
+        indices = data.own_indices(split, client)
+        thresholds = np.full(len(indices), np.nan if self.threshold is None else self.threshold)
+        if data.calibrated_series is not None:
+            names, numbers = data.calibrated_series
+            by_series = [self.series[name].threshold if name in self.series else None for name in names]
+            thresholds = np.array(by_series, float)[numbers[indices]]
+        has_threshold = ~np.isnan(thresholds)
+        indices = indices[has_threshold]
+        return indices, _scores_of(model, data, split, client, indices) > thresholds[has_threshold]
 
     def for_series(self, name: str | None) -> Calibration:
         """Return the calibration for the rows of a series. Without a name, there must be only one.
@@ -119,6 +131,14 @@ class Calibration:
                 mean, std = self.scales[column.name]
                 inputs[at] = replace(column, mean=mean, std=std)
         return replace(schema, inputs=inputs)
+
+
+def _scores_of(model: Any, data: SeriesData, split: str, client: int | None, indices: Array) -> Array:
+    """Return the anomaly scores of some samples in a split, with the scales of a client or its series."""
+    batches = map(data.own_reader(split, client), blocks(indices, data.options.batch_size))
+    with on_device(model):
+        scores = [anomaly_scores(as_array(model.scores(x)), x) for x in batches]
+    return np.concatenate([np.empty(0), *scores])
 
 
 def has_scores(model: Any) -> bool:

@@ -22,7 +22,7 @@ from roleml.library.models.arrays import as_array
 from roleml.library.models.sent_weights import path_of_sent
 from roleml.library.models.turns import on_device
 from roleml.library.prediction.saved import predictor_of
-from roleml.library.scoring.paired import paired_terms
+from roleml.library.scoring.paired import paired_terms, terms_without_samples
 from roleml.library.scoring.tally import Array
 from roleml.shared.importing import importing_from
 
@@ -54,22 +54,27 @@ class ModelInUse:
     def compare(self, new_model: Any, test_set: Batches, own_data: Batches | None) -> dict[str, Array]:
         """Test both models on the same samples, and return the site's `paired_terms`.
 
-        `own_data` has all samples with the preprocessing of the model in use, if that differs.
+        `own_data` has all samples with the preprocessing of the model in use, if that differs. A site
+        whose samples are nearly all known anomalies adds nothing to the comparison.
 
         Raises:
             ValueError: a model cannot be tested on these samples, or too few remain.
         """
         own_test_set = test_set
+        schema = test_set.dataset.schema
         is_paired = _are_normal(test_set.dataset)
+        has_anomalies = not is_paired.all()
         if own_data is not None:
             is_paired &= np.isin(_last_rows(test_set.dataset), _last_rows(own_data.dataset))
         if not is_paired.all():
-            test_set = _subset(test_set, _with_enough_left_out(np.flatnonzero(is_paired), len(is_paired)))
+            kept = _with_enough_left_out(np.flatnonzero(is_paired), len(is_paired))
+            if has_anomalies and len(kept) < floors().least_rows:
+                return terms_without_samples(metric_of(schema))
+            test_set = _subset(test_set, kept)
             own_test_set = test_set
         if own_data is not None:
             own_test_set = _subset(own_data, _places_of(_last_rows(test_set.dataset), own_data.dataset))
 
-        schema = test_set.dataset.schema
         new = _values_by_sample(new_model, schema.classes, test_set, test_set)
         with self._loaded() as model:
             in_use = _values_by_sample(model, self._classes, own_test_set, test_set)

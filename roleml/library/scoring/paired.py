@@ -20,6 +20,8 @@ from roleml.shared.intervals import of_mean
 _PREFIX = "paired."
 _METRICS = ("accuracy", "mae", "reconstruction error")
 _LENGTH = 7
+#: stands for no samples, since a hub of 1.2.0 divides by their total. It vanishes beside any other count.
+_NO_SAMPLES = 2.0**-70
 
 
 def paired_terms(metric: str, new: Array, in_use: Array, groups: Array | None) -> dict[str, Array]:
@@ -38,6 +40,18 @@ def paired_terms(metric: str, new: Array, in_use: Array, groups: Array | None) -
     differences = np.bincount(units, new - in_use)
     moments = [differences @ differences, differences @ sizes, sizes @ sizes]
     return {_PREFIX + metric: np.array([len(new), len(sizes), new.sum(), in_use.sum(), *moments], float)}
+
+
+def terms_without_samples(metric: str) -> dict[str, Array]:
+    """Return the term of a client that has nothing to compare. A secure sum needs one from each client."""
+    term = np.zeros(_LENGTH)
+    term[0] = _NO_SAMPLES
+    return {_PREFIX + metric: term}
+
+
+def has_samples(terms: Mapping[str, Array]) -> bool:
+    """Return False for `terms_without_samples`, and for a sum of such terms."""
+    return any(term[0] >= 1 for name, term in terms.items() if name.startswith(_PREFIX))
 
 
 def _number_units(groups: Array) -> Array:
@@ -77,7 +91,7 @@ def paired_scores(sums: Iterable[Mapping[str, Array]]) -> dict[str, Any] | None:
     The keys are `metric`, `samples`, `new` and `in_use`. With at least two independent samples or groups,
     `interval` has the ends of the 95% interval of `new` minus `in_use`.
     """
-    sums = list(sums)
+    sums = list(filter(has_samples, sums))
     for metric in _METRICS:
         terms = [each[_PREFIX + metric] for each in sums if _PREFIX + metric in each]
         if terms:

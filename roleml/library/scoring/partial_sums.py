@@ -9,6 +9,7 @@ from typing import Any
 from roleml.library.caveats import CaveatKind
 from roleml.library.floors import floors, record_effect, state_file
 from roleml.library.scoring.tally import OF_NUMBERS, SCORES, hide_scores_by_class
+from roleml.shared.intervals import FLAGGED, NOMINAL
 from roleml.shared.replacing import replace_text
 
 
@@ -19,9 +20,10 @@ def guarded_scores(
 
     For each part of the data, a hub shows the scores by class of only one set of clients, also after a
     restart. While rounds follow, only a sum that `is_complete` can choose that set. Otherwise, a site that
-    misses the first round would hide all later scores.
+    misses the first round would hide all later scores. Flagged shares count as scores by class.
     """
-    if not floors().is_hub or scores.keys().isdisjoint(set(SCORES) - set(OF_NUMBERS)):
+    shares = {name for name in scores if name.startswith(FLAGGED) and name != FLAGGED + NOMINAL}
+    if not floors().is_hub or scores.keys().isdisjoint(set(SCORES) - set(OF_NUMBERS) | shares):
         return scores
     # without a part for validation, the rounds are measured on the test part
     file = state_file("validating-sites.json" if part == "validation" else "testing-sites.json")
@@ -31,4 +33,4 @@ def guarded_scores(
     if file.exists() and json.loads(file.read_bytes()) == names:
         return scores
     record_effect(CaveatKind.PARTIAL_SUMS_HIDDEN)
-    return hide_scores_by_class(scores)
+    return hide_scores_by_class({name: value for name, value in scores.items() if name not in shares})

@@ -23,6 +23,7 @@ from roleml.library.scoring.intervals import (
     StandardError,
     spread_terms,
 )
+from roleml.library.scoring.series_terms import seasonal_scores
 from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import OF_NUMBERS, Tally
 from roleml.library.scoring.uncertainty import spreads_of
@@ -162,4 +163,4 @@ def scores_from_terms(total: Mapping[str, Array], scores: Collection[str]) -> di
             evidence.add_confusion(confusion)
     of_model = {name: value for name, value in metrics.items() if not name.endswith(OF_BASELINE)}
     metrics |= evidence.interval_ends(of_model, tallied)
-    return {**metrics, "samples": round(samples)}
+    return {**metrics, **seasonal_scores([total]), "samples": round(samples)}

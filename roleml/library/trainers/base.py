@@ -21,7 +21,8 @@ from roleml.library.declarations import declared
 from roleml.library.models.bases import Kind, TrainableModel
 from roleml.library.models.entries import Entries
 from roleml.library.rounds.validation_data import validation_data
-from roleml.library.trainers.local_testing import LocalTester
+from roleml.library.scoring.paired import has_samples
+from roleml.library.trainers.local_testing import LocalTester, within_sum
 from roleml.library.trainers.local_training import ParamLoader
 from roleml.library.trainers.personal import KeptLayers
 from roleml.library.trainers.saved_state import params_to_save
@@ -142,7 +143,8 @@ class BaseModelMaintainer(Role):
         `part`. With `scores`, the answer has the counts of a `Tally` as `tally`. The answer for the part
         `test` has `has_groups` if its samples are not independent, since they were read with `group`.
         Without a `dataset_test`, that answer has `lacks_test_set`. With a `model_in_use`, it has the terms of
-        the comparison as `paired`. If that comparison fails, so does the test.
+        the comparison as `paired`. If that comparison fails, so does the test. Outside of simulations,
+        `series` has the terms of `roleml.library.scoring.series_terms`.
         """
         self.require_public()
         with self.lock:
@@ -153,9 +155,9 @@ class BaseModelMaintainer(Role):
             if part == "test" and answer["data_size"] and self.model_in_use.implemented:
                 own_data = self.dataset_in_use() if self.dataset_in_use.implemented else None
                 with self.__loaded(update, layers, personalize_with):
-                    answer["paired"] = self.model_in_use().compare(
-                        self.model(), self.dataset_test(), own_data
-                    )
+                    paired = self.model_in_use().compare(self.model(), self.dataset_test(), own_data)
+                if has_samples(paired) or within_sum.get():
+                    answer["paired"] = paired
         if metrics is not None:
             self._report_test(metrics)
         return answer

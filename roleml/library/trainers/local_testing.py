@@ -10,13 +10,19 @@ from typing import Any
 
 from roleml.core.actor.actor import is_simulated
 from roleml.core.actor.elements import ElementInstance
+from roleml.core.advisories import OptionalSearch
 from roleml.core.role.base import Role
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
+from roleml.library.data.batching.batches import Batches
 from roleml.library.data.divided_data import outliers_at_site
 from roleml.library.data.generic.counting import Passes, count_samples, shown_pass
 from roleml.library.data.generic.views import DatasetViewFactory
+from roleml.library.data.series_data import SeriesShare
 from roleml.library.models.bases import Testable
+from roleml.library.prediction.calibration import Calibration
+from roleml.library.prediction.flag_counts import flag_terms
+from roleml.library.scoring.series_terms import seasonal_terms
 from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import Tally
 from roleml.library.scoring.uncertainty import has_groups
@@ -25,6 +31,8 @@ from roleml.library.trainers.local_training import ParamLoader
 from roleml.library.trainers.personal import explaining_personal_form
 
 _is_restored_later: ContextVar[bool] = ContextVar("roleml_restored_later", default=False)
+#: True while a trainer calls its own handlers, whose answers then leave it only in a secure sum
+within_sum: ContextVar[bool] = ContextVar("within_sum", default=False)
 
 
 class LocalTester:
@@ -115,9 +123,28 @@ class LocalTester:
                 answer["has_groups"] = True
             if part == "test" and (outliers := outliers_at_site(data())):
                 answer["outliers"] = outliers
+            if part == "test" and not is_simulated(self._role):  # a simulation measures these on its data
+                terms = self._series_terms(data(), scores)
+                if terms:
+                    answer["series"] = terms
         if samples:
             answer.update(data_size=samples, metrics=metrics)
         return answer, metrics
+
+    def _series_terms(self, test_set: Any, scores: Sequence[str]) -> dict[str, Any]:
+        """Return the terms of a forecast's seasonal baseline, or within a secure sum the counts of flags."""
+        if not (isinstance(test_set, Batches) and isinstance(test_set.dataset, SeriesShare)):
+            return {}
+        data = test_set.dataset.data
+        client = test_set.dataset.client
+        with OptionalSearch("the seasonal baseline or the flagged share", "the result lacks it"):
+            if data.forecasts is not None and scores:
+                return seasonal_terms(data, test_set.dataset.part, client)
+            if data.schema.reconstructs and within_sum.get():
+                model = self._get_model()
+                with as_client(self._role, test_set):
+                    return flag_terms(model, data, Calibration.measure(model, data, client), client)
+        return {}
 
 
 def _is_missing(data: Element[Any]) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from contextvars import ContextVar
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -18,20 +17,19 @@ from roleml.library.scoring.tally import Tally
 from roleml.library.secure.means import metric_terms, outlier_terms
 from roleml.library.secure.role import KEYS, Summand
 from roleml.library.trainers.base import BaseModelMaintainer
+from roleml.library.trainers.local_testing import within_sum
 from roleml.library.trainers.local_training import LocalTrainer, Request
 from roleml.library.updates.sender import Sender
-
-_within_sum = ContextVar("within_sum", default=False)
 
 
 @contextmanager
 def for_sum() -> Iterator[None]:
     """Let a trainer call its own handlers, which a subclass may override, for the terms of a sum."""
-    token = _within_sum.set(True)
+    token = within_sum.set(True)
     try:
         yield
     finally:
-        _within_sum.reset(token)
+        within_sum.reset(token)
 
 
 class SummingTrainer(BaseModelMaintainer, Summand):
@@ -42,7 +40,7 @@ class SummingTrainer(BaseModelMaintainer, Summand):
     def require_public(self) -> None:
         """Refuse the current call if noise or secure sums protect this role's data."""
         super().require_public()
-        summed = (self.updates.summed or self.has_keys) and not _within_sum.get()
+        summed = (self.updates.summed or self.has_keys) and not within_sum.get()
         self.require(not summed, f"{self.id} protects its data, and reveals values only in secure sums")
 
     @Task(self_contained=True)
@@ -60,12 +58,13 @@ class SummingTrainer(BaseModelMaintainer, Summand):
                 terms = metric_terms(samples, metrics) | tally.to_terms()
                 terms |= outlier_terms(answer.get("outliers", {}))
                 terms |= answer.get("paired", {})
+                terms |= answer.get("series", {})
                 request = ["evaluate", dict(args), dict(payloads)]
                 receipt = self.hold(caller, terms, request=request, threshold=self.updates.threshold)
             return {"part": answer.get("part"), "receipt": receipt}
 
     def _report_test(self, metrics: dict[str, Any]) -> None:
-        super()._report_test({} if _within_sum.get() else metrics)
+        super()._report_test({} if within_sum.get() else metrics)
 
     def _accept_steps(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
         if self.has_keys and not any(step["name"] == "secure-sum" for step in steps or ()):

@@ -24,6 +24,7 @@ from roleml.runs.reading.curves import Curves
 from roleml.runs.reading.reader import Reader
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
+from roleml.shared.intervals import FLAGGED
 from roleml.shared.usage import CommandError
 
 __all__ = ["CONFIG", "OUTCOME", "RecordedRun", "find_runs", "is_test", "is_validation", "read_run"]
@@ -237,5 +238,8 @@ def _is_own_curve(name: str, names: Iterable[str]) -> bool:
 
 
 def _is_detail(name: str, names: Iterable[str]) -> bool:
-    """Return True if a metric's name extends one of `names`, as `accuracy.worst` extends `accuracy`."""
-    return any(name.startswith(f"{other}.") for other in names)
+    """Return True if a metric's name extends one of `names`, as `accuracy.worst` extends `accuracy`.
+
+    A flagged share ranks no runs either.
+    """
+    return FLAGGED in name or any(name.startswith(f"{other}.") for other in names)

@@ -11,7 +11,7 @@ from roleml.library.caveats import HIDDEN_NUMBERS, HIDING_KINDS, Caveat
 from roleml.library.recorder.entries import is_client_count
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, PREFIXES, plain_name
 from roleml.runs.privacy import MODEL_EPSILON
-from roleml.shared.intervals import ENDS, OF_BASELINE, Interval
+from roleml.shared.intervals import ENDS, FLAGGED, OF_BASELINE, SEASONAL, Interval
 
 #: the ends of the names with which a coordinator describes the spread of a metric over its clients
 _DETAILS = ("q1", "median", "q3", "worst", "best")
@@ -189,8 +189,11 @@ def is_hidden(metric: str, value: float, caveats: Iterable[Caveat]) -> bool:
 
 
 def is_detail(name: str, names: Container[str]) -> bool:
-    """Return True if a metric only describes another in `names`, as `accuracy.q1` does."""
-    if is_client_count(name, names):
+    """Return True if a metric only describes another in `names`, as `accuracy.q1` does.
+
+    So do the entries that `SeriesResult` reads, which have lines of their own.
+    """
+    if is_client_count(name, names) or name.endswith(SEASONAL) or plain_name(name).startswith(FLAGGED):
         return True
     base, _, end = name.rpartition(".")
     is_spread = end in _DETAILS and f"{base}.q1" in names

@@ -42,6 +42,7 @@ from roleml.library.rounds.sums.secure_sums import SecureSums, checked_receipt
 from roleml.library.scoring.by_client import ScoresByClient
 from roleml.library.scoring.paired import checked_terms, paired_scores
 from roleml.library.scoring.partial_sums import guarded_scores
+from roleml.library.scoring.series_terms import checked_seasonal_terms, flagged_shares, seasonal_scores
 from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import PIXELS, Tally, check_scores
 from roleml.library.scoring.uncertainty import interval_of_accuracy, intervals_of
@@ -120,11 +121,13 @@ class Measuring:
         tallies: dict[str | None, Tally] = {}
         clients_with_groups = []
         paired = []
+        seasonal = []
         with_outliers: set[str] = set()
 
         def take(answer: Answer, part: str | None) -> None:
             size, metrics = checked_test(answer.value)
             paired_terms = checked_terms(answer.value.get("paired", {}))
+            seasonal_terms = checked_seasonal_terms(answer.value.get("series", {}))
             if self.scores and size:
                 tally = answer.value.get("tally")
             else:
@@ -135,6 +138,8 @@ class Measuring:
                     tally = {name: table for name, table in tally.items() if name != PIXELS}
             tests.setdefault(part, {})[str(answer.client)] = size, of_part(part, metrics), tally
             paired.append(paired_terms)
+            if size:
+                seasonal.append(seasonal_terms)
             if answer.value.get("has_groups"):
                 clients_with_groups.append(answer.client)
             with_outliers.update(name for name, flag in named(answer.value.get("outliers")).items() if flag)
@@ -153,6 +158,7 @@ class Measuring:
             found |= of_part(
                 part, {CLIENTS + name: value for name, value in tally.explained_scores().items()}
             )
+        found |= of_part("test", {CLIENTS + name: value for name, value in seasonal_scores(seasonal).items()})
         return found | _comparison_in(paired)
 
     def of_sum(
@@ -203,6 +209,7 @@ class Measuring:
     ) -> dict[str, Any]:
         """Return the metrics and scores in the secure sum of some clients' tests: see `guarded_scores`."""
         values = Tally(self.scores).add_terms(total).explained_scores()
+        values |= seasonal_scores([total]) | flagged_shares(total)
         values = guarded_scores(values, part, clients, is_complete=is_complete)
         for name, (mean, count) in means_of(total).items():
             values = {name: mean, f"{name}.count": count, **values}
