@@ -477,7 +477,7 @@ TESTED = {"clients.test_accuracy": 0.85, "clients.test_loss": 0.4, "clients.test
 PAIRED = {"metric": "accuracy", "samples": 99, "new": 0.85, "in_use": 0.87}
 FORECAST = (("", 9.0), (".baseline", 2.0))
 IN_USE = ComparedModel(1, "")
-FORGOTTEN = "its test has no samples of 'worn', which it may have forgotten"
+FORGOTTEN = "its test has no samples of 'worn', which the model may have forgotten"
 
 
 @pytest.mark.parametrize(

@@ -99,7 +99,7 @@ def _objections_of_classes(tested: Scores, results: Path, *, is_counted: bool) -
     # A model may have more outputs than classes.
     absent = [repr(classes[index]) for index in tested.classes_without_samples() if index < len(classes)]
     if absent:
-        text = f"its test has no samples of {some_of(absent)}, which it may have forgotten"
+        text = f"its test has no samples of {some_of(absent)}, which the model may have forgotten"
         yield Objection(HoldCode.CLASSES_NOT_TESTED, text)
 
 
