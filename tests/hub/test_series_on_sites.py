@@ -79,7 +79,9 @@ def test_a_forecast_in_an_open_run(world: Any, capsys: Any) -> None:
 
 def test_each_device_measures_its_own_scales_and_threshold(world: Any, capsys: Any) -> None:
     folder = train_in_open_run(world, target=False, window=4, anomalies="fault")
-    assert json.loads((folder / "run.json").read_text())["result"]["clients.test_auc"] > 0.9
+    result = json.loads((folder / "run.json").read_text())["result"]
+    assert result["clients.test_auc"] > 0.9
+    assert result["clients.test_flagged.nominal"] == pytest.approx(0.01)
     study = json.loads((world.result(1) / "statistics.json").read_text())
     assert not study["columns"], "the study has asked for no number"
     with pytest.raises(ValueError, match="own scaling and threshold"):

@@ -148,6 +148,17 @@ def test_flags_are_counted_in_the_secure_sum(sites_with: Any, min_count: int) ->
     assert not any("flags" in field.name for each in of_validation for field in each["receipt"].fields)
 
 
+def test_each_calibrated_series_of_a_site_flags_at_its_own_threshold(sites_with: Any) -> None:
+    machines = {"small": pump(2, drift=0), "large": pump(3, size=100)}
+    both = pd.concat(table.assign(machine=name) for name, table in machines.items())
+    nights = sites_with(dict.fromkeys(PUMPS, both), is_secure=True)
+    night = nights.run({**DETECTION, "series": "machine", "calibrate": "series"}, {"min_count": 1})
+    by_machine = [flags_by_mark(night, table.assign(machine=name)) for name, table in machines.items()]
+    for mark, group in enumerate(["normal", "marked"]):
+        share = np.mean([flags[mark] for flags in by_machine])
+        assert night.run.returned[f"clients.test_flagged.{group}"] == pytest.approx(share)
+
+
 def test_no_count_of_flags_leaves_without_a_secure_sum(sites_with: Any) -> None:
     night = sites_with(PUMPS, is_secure=False).run(DETECTION)
     assert ["series" in answer for answer in answers_to_test(night)] == [False, False]
