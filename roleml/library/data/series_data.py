@@ -21,6 +21,7 @@ from roleml.library.data.divided_data import Data
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.series.cutting import require_table
 from roleml.library.data.series.division import divide_windows
+from roleml.library.data.series.encoded_rows import encoding_rows_once
 from roleml.library.data.series.forecasts import Forecasts
 from roleml.library.data.series.options import check_schema
 from roleml.library.data.series.reconstruction import (
@@ -157,8 +158,14 @@ class SeriesData(Data):
         )
 
     def _make_share(self, part: str, client: int | str | None) -> Share:
-        if not isinstance(self.targets, GatheredTargets):
-            return super()._make_share(part, client)
+        if isinstance(self.targets, GatheredTargets):
+            share = self._share_with_gathered_targets(part, client)
+        else:
+            share = super()._make_share(part, client)
+        share.take_inputs = encoding_rows_once(share.take_inputs, share.indices)
+        return share
+
+    def _share_with_gathered_targets(self, part: str, client: int | str | None) -> Share:
         indices = self.indices(part, client)
         number = self._client_number(client) if self.clients else None
         transform = BatchTransform(self.schema, part, self.options)

@@ -1,11 +1,15 @@
 """The weights and the arithmetic of the model `mlp`, in NumPy alone.
 
 They equal those of scikit-learn's perceptrons, whose import would double a small device's time and memory.
+
+On a small batch, the number of calls to NumPy decides the time. But a faster formula must round in the same
+way, since a run must give the weights of earlier releases, bit for bit.
 """
 
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -54,18 +58,18 @@ def forward(network: Perceptron, x: Array, linear_layer: int | None = None) -> t
     return inputs, z
 
 
+@np.errstate(over="ignore")  # infinity gives the right result, which is 0
 def expit(logits: Array) -> Array:
     """Return the logistic function of `logits`, in their dtype."""
-    with np.errstate(over="ignore"):  # infinity gives the right result, which is 0
-        odds_against = np.exp(-logits, dtype=np.float64).astype(logits.dtype, copy=False)
-    return np.asarray(1 / (1 + odds_against))
+    odds_against = np.exp(-logits, dtype=np.float64).astype(logits.dtype, copy=False)
+    return np.asarray(np.reciprocal(1 + odds_against))
 
 
 def class_probabilities(logits: Array) -> Array:
     """Return a column for each class. Two classes have only one logit."""
     if logits.shape[1] == 1:
         positive = expit(logits)
-        return np.hstack([1 - positive, positive])
+        return np.concatenate([1 - positive, positive], axis=1)
     outputs: Array = np.exp(logits - logits.max(axis=1, keepdims=True))
     outputs /= outputs.sum(axis=1, keepdims=True)
     return outputs
@@ -81,31 +85,73 @@ def cross_entropy(logits: Array, y: Array) -> tuple[float, Array]:
         outputs = class_probabilities(logits)
         one_hot = y[:, None] == np.arange(logits.shape[1])
         likelihoods = outputs[one_hot]
-    return -np.log(np.clip(likelihoods, EPSILON, 1 - EPSILON)).sum(dtype=np.float64), outputs - one_hot
+    # The loss is only reported. `np.clip` would take as long as a small layer.
+    return -float(np.add.reduce(np.log(np.maximum(likelihoods, EPSILON)), axis=None)), outputs - one_hot
+
+
+class Gradients:
+    """An array for the gradient of each parameter. All are views of `flat`, so one operation changes all."""
+
+    def __init__(self, params: Sequence[Array], dtype: npt.DTypeLike) -> None:
+        self.flat = np.empty(sum([param.size for param in params]), dtype)
+        self.by_param: list[Array] = []
+        begin = 0
+        for param in params:
+            self.by_param.append(self.flat[begin : begin + param.size].reshape(param.shape))
+            begin += param.size
+
+    def limit_norm(self, largest: float) -> None:
+        """Scale the gradients down, so that their joint norm is at most `largest`."""
+        flat = self.flat
+        rounding = flat.size * float(EPSILON)
+        if float(np.vdot(flat, flat)) < largest**2 * (1 - rounding):  # most need no exact norm
+            return
+        squares = (np.square(gradient.astype(float)) for gradient in self.by_param)
+        norm = math.sqrt(sum(np.add.reduce(each, axis=None) for each in squares))
+        flat /= max(norm / largest, 1.0)
 
 
 def backpropagate(
     network: Perceptron, inputs: list[Array], delta: Array, linear_layer: int | None = None
-) -> list[Array]:
+) -> Gradients:
     """Return a perceptron's mean gradients for a batch: those of all weights, then of all biases.
 
     `inputs` has each layer's inputs. `delta` is the loss's gradient with respect to the last layer's outputs.
     """
     weights = network.coefs_
-    l2 = network.alpha
-    size = len(delta)
-    weight_gradients = list[Array]()
-    bias_gradients = list[Array]()
+    gradients = Gradients([*weights, *network.intercepts_], delta.dtype)
     for layer in reversed(range(len(weights))):
-        gradient = inputs[layer].T @ delta
-        gradient += l2 * weights[layer]
-        weight_gradients.insert(0, gradient / size)
-        bias_gradients.insert(0, delta.sum(axis=0) / size)
+        gradient = np.matmul(inputs[layer].T, delta, gradients.by_param[layer])
+        if network.alpha:
+            gradient += network.alpha * weights[layer]
+        np.add.reduce(delta, out=gradients.by_param[len(weights) + layer])
         if layer:
-            delta = delta @ weights[layer].T
+            # with a single output, `matmul` uses no BLAS
+            delta = delta.dot(weights[layer].T) if delta.shape[1] == 1 else delta @ weights[layer].T
             if layer != linear_layer:
-                delta[inputs[layer] == 0] = 0
-    return weight_gradients + bias_gradients
+                np.putmask(delta, inputs[layer] == 0, 0)
+    gradients.flat /= len(delta)
+    return gradients
+
+
+def descend(
+    params: Sequence[Array], gradients: Gradients, velocities: list[Array] | None, lr: float, momentum: float
+) -> list[Array]:
+    """Make a step of SGD in place, and return the new velocities. This uses up the `gradients`."""
+    gradients.flat *= -lr
+    changes = gradients.by_param
+    if velocities is None:
+        changes = [momentum * np.zeros_like(change) + change for change in changes]
+    elif momentum:
+        changes = [momentum * old + change for old, change in zip(velocities, changes, strict=True)]
+    for param, change in zip(params, changes, strict=True):
+        param += change
+    return changes
+
+
+def is_finite(values: Array) -> bool:
+    """Return True if no value is NaN or infinite. Their sum of squares nearly always tells, and is faster."""
+    return math.isfinite(np.vdot(values, values)) or bool(np.isfinite(values).all())
 
 
 def as_estimator(network: Perceptron, n_classes: int | None, seed: int) -> Any:

@@ -34,13 +34,30 @@ class RelativeWindows:
         windows = x.reshape(len(x), self._steps, -1)
         targets = len(self._mean)
         last = windows[:, -1]
-        changes = windows - last[:, None]
-        unit = np.sqrt(np.square(changes).mean(axis=1)) + _SMALLEST_UNIT
+        changes = windows - _repeat(last, self._steps)
+        unit = np.sqrt(_sum_over_steps(np.square(changes)) / self._steps) + _SMALLEST_UNIT
         if self._steps == 1:  # nothing tells the size of a change
             unit = np.ones_like(last)
-        changes /= unit[:, None]
+        changes /= _repeat(unit, self._steps)
         changes[:, -1] = last  # its change is always 0, so this step has room for the levels
         horizon = outputs // targets
-        offset = np.tile(last[:, -targets:] * self._deviation + self._mean, horizon)
-        factor = np.tile(unit[:, -targets:] * self._deviation, horizon)
-        return changes.reshape(x.shape), offset, factor
+        offset = _repeat(last[:, -targets:] * self._deviation + self._mean, horizon)
+        factor = _repeat(unit[:, -targets:] * self._deviation, horizon)
+        return changes.reshape(x.shape), offset.reshape(len(x), -1), factor.reshape(len(x), -1)
+
+
+# NumPy is slow if the last axis is as short as a few columns. These two functions give it long loops.
+
+
+def _repeat(rows: Array, steps: int) -> Array:
+    """Return windows in which each step has the same one of the `rows`."""
+    return rows[:, None].repeat(steps, axis=1)
+
+
+def _sum_over_steps(windows: Array) -> Array:
+    """Return `windows.sum(axis=1)`, with the same order of additions."""
+    columns = windows.shape[2]
+    if columns == 1:
+        return np.asarray(windows.sum(axis=1))
+    whole_rows = np.ascontiguousarray(windows).view(f"V{columns * windows.itemsize}")
+    return np.asarray(whole_rows.swapaxes(0, 1).copy().view(windows.dtype).sum(axis=0))

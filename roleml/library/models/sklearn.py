@@ -19,14 +19,17 @@ from roleml.library.models.data_errors import label_message, width_message
 from roleml.library.models.observed import Observe, ObservedBatch
 from roleml.library.models.perceptron import (
     Array,
+    Gradients,
     Perceptron,
     as_estimator,
     backpropagate,
     class_probabilities,
     cross_entropy,
+    descend,
     expit,
     forward,
     initial_weights,
+    is_finite,
 )
 from roleml.library.models.relative_windows import RelativeWindows
 from roleml.shared.errors import option_error
@@ -217,48 +220,43 @@ class MLPClassifierModel:
         params = list(self._parameters().values())
         with np.errstate(over="ignore", invalid="ignore"):  # reported below
             loss, gradients = self.__loss_and_gradients(x, y)
-            velocities = self._velocities or [np.zeros_like(param) for param in params]
-            momentum = self.__network.momentum
-            self._velocities = [
-                momentum * velocity - lr * gradient
-                for velocity, gradient in zip(velocities, gradients, strict=True)
-            ]
-            for param, velocity in zip(params, self._velocities, strict=True):
-                param += velocity
-        if not all(np.isfinite(param).all() for param in params):
+            self._velocities = descend(params, gradients, self._velocities, lr, self.__network.momentum)
+        if not all(map(is_finite, params)):
             raise ValueError("the weights are no longer finite; use a smaller 'lr', or scale the data")
         return loss
 
-    def __loss_and_gradients(self, x: Array, y: Array) -> tuple[float, list[Array]]:
+    def __loss_and_gradients(self, x: Array, y: Array) -> tuple[float, Gradients]:
         """Return a batch's summed loss, and the gradients of its mean loss: all weights, then all biases."""
         network = self.__network
-        x, mean, deviation = self.__standardise(x)
+        if self.__task == "regression":
+            x, mean, deviation = self.__standardise(x)
         inputs, z = forward(network, x, self.__linear_layer)
         if self.__task == "classification":
             loss, delta = cross_entropy(z, y)
+        elif self.__task == "multilabel":
+            loss = self.__summed_loss(expit(z.astype(np.float64)), y)
+            delta = expit(z) - y
         else:
-            loss = self.__summed_loss(self.__outputs(z, mean, deviation), y)
-            if self.__task == "multilabel":
-                delta = expit(z) - y
-            else:
-                delta = (z - (y - mean) / deviation) / z.shape[1]
+            delta = z - (y - mean) / deviation
+            errors = delta * deviation
+            loss = np.vdot(errors, errors) / z.shape[1]
+            delta /= z.shape[1]
             if self.__relative is not None:  # else an almost constant window would outweigh all others
-                delta *= deviation**2 / np.mean(deviation**2, axis=0)
+                variances = deviation**2
+                delta *= variances / (np.add.reduce(variances) / len(variances))
         penalty = 0.0
         if network.alpha:
             penalty = network.alpha / 2 * sum(np.vdot(weight, weight) for weight in network.coefs_)
         gradients = backpropagate(network, inputs, delta.astype(z.dtype, copy=False), self.__linear_layer)
         if self.__task == "regression":
-            norm = math.sqrt(sum(np.square(gradient, dtype=float).sum() for gradient in gradients))
-            gradients = [gradient / max(norm / _LARGEST_GRADIENT, 1.0) for gradient in gradients]
+            gradients.limit_norm(_LARGEST_GRADIENT)
         return float(loss + penalty), gradients
 
     def __standardise(self, x: Array) -> tuple[Array, Array, Array]:
         """Return the network's inputs for a flat batch, and the offset and the factor of its raw outputs."""
         if self.__relative is not None:
             return self.__relative.standardise(x, self.n_classes)
-        mean, deviation = self.__scale
-        return x, mean, deviation
+        return x, self.__scale[0], self.__scale[1]
 
     def __outputs(self, z: Array, mean: Array, deviation: Array) -> Array:
         """Convert the last layer's raw outputs `z` to multilabel probabilities, or to the target's units."""
@@ -294,9 +292,7 @@ class MLPClassifierModel:
                 correct += int((probabilities.argmax(axis=1) == y).sum())
                 likelihoods = probabilities[np.arange(len(y)), y.astype(int)]
                 epsilon = np.finfo(float).eps
-                loss -= float(
-                    np.log(np.clip(likelihoods, epsilon, 1 - epsilon)).sum()
-                )  # `log_loss` is far slower
+                loss -= float(np.log(likelihoods.clip(epsilon, 1 - epsilon)).sum())  # `log_loss` is slower
             else:
                 correct += float(((probabilities > 0.5) == y).mean(axis=1).sum())
                 loss += self.__summed_loss(probabilities, y)
@@ -340,7 +336,7 @@ class MLPClassifierModel:
         """Raise ValueError if a flat batch from `data` has another width, or a value that is not finite."""
         if x.shape[1] != self.n_features:
             raise ValueError(width_message(x.shape[1], self.n_features, data, "'n_features'"))
-        if not np.isfinite(x).all():
+        if not is_finite(x):
             raise ValueError("a sample has NaN, or a number too large for float32; replace such values")
 
     def _validate_batch(self, x: Array, y: Array, data: Any) -> tuple[Array, Array]:
@@ -377,7 +373,7 @@ class MLPClassifierModel:
                 f"a sample has {y.shape[1]} targets, and the model {self.n_classes} outputs; set "
                 f"'n_classes' to {y.shape[1]}"
             )
-        if not np.isfinite(y).all():
+        if not is_finite(y):
             raise ValueError("a target is NaN or infinite; remove such samples")
         if self.__task == "multilabel" and ((y != 0) & (y != 1)).any():
             raise ValueError(

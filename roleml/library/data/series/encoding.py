@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from typing import NamedTuple
 
 import numpy as np
@@ -61,35 +62,46 @@ class WindowEncoder:
         return np.arange(1 - self.window, 1)
 
     def __call__(self, indices: Array) -> Array:
-        rows = self._encode((indices[:, None] + self._offsets).ravel())
-        x = rows.reshape(len(indices), self.window, rows.shape[1])
+        rows = self.sorted_rows.read(self.rows.read, (indices[:, None] + self._offsets).ravel())
+        return self.as_windows(self.rows.encode(rows), len(indices))
+
+    def as_windows(self, encoded: Array, count: int) -> Array:
+        """Reshape the encoded rows of `count` windows, and write the `constants` into them."""
+        x = encoded.reshape(count, self.window, self.rows.width)
         for step, features, value in self.constants:
             x[:, step, features] = value
         return x
 
-    def _encode(self, positions: Array) -> Array:
-        return self.rows.encode(self.sorted_rows.read(self.rows.read, positions))
+    def compact_rows(self, positions: Array) -> Array:
+        """Return the rows at these positions in the form of `Encoder.compact`."""
+        compact = np.empty((len(positions), self.rows.compact_width), np.float32)
+        for block, some_positions in zip(blocks(compact), blocks(positions), strict=True):
+            block[...] = self.rows.compact(self.sorted_rows.read(self.rows.read, some_positions))
+        return compact
 
     def without_rare_values(self, indices: Array) -> WindowEncoder:
         """Return an encoder in which no input singles out a few rows, or a few of these windows."""
         positions = covered_positions(indices, self.window)
         rows = self.rows.without_rare_values(self.sorted_rows.contributing_rows(positions))
         encoder = replace(self, rows=rows)
-        encoded = np.concatenate([encoder._encode(block) for block in blocks(positions, 8192)])
         ends = np.searchsorted(positions, indices)
-        return replace(encoder, constants=list(self._rare_features(encoded, ends)))
+        return replace(encoder, constants=list(self._rare_features(encoder.compact_rows(positions), ends)))
 
-    def _rare_features(self, encoded: Array, ends: Array) -> Iterator[tuple[int, slice, float]]:
-        """Yield the `constants` for the windows that end at some of the `encoded` rows."""
+    def _rare_features(self, compact: Array, ends: Array) -> Iterator[tuple[int, slice, float]]:
+        """Yield the `constants` for the windows that end at some of the `compact` rows."""
+        count = sum(column.width for column in self.inputs if column.kind != "category")
+        numbers = iter(compact.T[:count])
+        categories = iter(compact.T[count:])
         begin = 0
         for column in self.inputs:
-            features = encoded[:, begin : begin + column.width]
+            features = range(begin, begin + column.width)
             if column.kind == "category":  # the other inputs would tell which windows lack a rare one
-                flags = (*features.T, features.sum(axis=1))
+                places = next(categories)
+                flags = chain((places == at for at in features), [places >= 0])
                 for step in {step for flag in flags for step in rare_steps(flag, ends, self._offsets)}:
-                    yield step, slice(begin, begin + column.width), 0.0
+                    yield step, slice(begin, features.stop), 0.0
             else:
-                for at, values in enumerate(features.T, begin):
-                    for step, usual in rare_steps(values, ends, self._offsets).items():
+                for at in features:
+                    for step, usual in rare_steps(next(numbers), ends, self._offsets).items():
                         yield step, slice(at, at + 1), usual
             begin += column.width

@@ -69,7 +69,7 @@ class Forecasts:
         return np.arange(1, self.horizon + 1)
 
     def __call__(self, indices: Array) -> Array:
-        y = self._targets[indices[:, None] + self._offsets]
+        y = self._targets.take(indices[:, None] + self._offsets, axis=0)
         for step, target, value in self.constants:
             y[:, step, target] = value
         return np.asarray(y[:, :, 0] if y.shape[2] == 1 else y)

@@ -54,19 +54,26 @@ class ScaledByOwner:
 
     def __init__(self, owners: Array, reader_of: Callable[[int], Take], shape: tuple[int, ...]) -> None:
         """`owners` has a number for each sample of the source, and `shape` is that of one sample."""
-        self._owners = owners
-        self._reader_of = reader_of
-        self._shape = shape
+        self.owners = owners
+        self.reader_of = reader_of
+        self.shape = shape
         self._readers: dict[int, Take] = {}
 
     def __call__(self, indices: Array) -> Array:
-        x = np.empty((len(indices), *self._shape), np.float32)
-        owners = self._owners[indices]
-        for owner in np.unique(owners).tolist():
-            if owner not in self._readers:
-                self._readers[owner] = self._reader_of(owner)
-            x[owners == owner] = self._readers[owner](indices[owners == owner])
+        owners = self.owners[indices]
+        distinct = sorted(set(owners.tolist()))
+        if len(distinct) == 1:
+            return self._reader(distinct[0])(indices)
+        x = np.empty((len(indices), *self.shape), np.float32)
+        for owner in distinct:
+            is_own = owners == owner
+            x[is_own] = self._reader(owner)(indices[is_own])
         return x
+
+    def _reader(self, owner: int) -> Take:
+        if owner not in self._readers:
+            self._readers[owner] = self.reader_of(owner)
+        return self._readers[owner]
 
 
 def anomaly_scores(outputs: Array, x: Array) -> Array:

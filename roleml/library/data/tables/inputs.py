@@ -41,7 +41,8 @@ class Encoder:
         self.read: Take = table.rows.__getitem__
         #: the places of each column in a row
         self._places: dict[str, range] = {}
-        self._width = 0
+        #: the number of inputs
+        self.width = 0
         self.warnings: list[str] = []
         #: the place in a row, and the input for each number of a category, or -1
         self._categories: list[tuple[int, Array]] = []
@@ -53,7 +54,7 @@ class Encoder:
                 places = positions(column.categories, feature.categories)
                 is_known = places >= 0
                 self._categories.append(
-                    (column.at, np.append(np.where(is_known, places + self._width, -1), -1))
+                    (column.at, np.append(np.where(is_known, places + self.width, -1), -1))
                 )
                 if not is_known.all():
                     self._warn_of_unknown_categories(table, feature.name, is_known)
@@ -62,9 +63,9 @@ class Encoder:
             else:
                 scale = (feature.mean, feature.std or 1) if normalize else (0, 1)
                 numbers += [
-                    (column.at + at, self._width + at, feature.mean, *scale) for at in range(feature.width)
+                    (column.at + at, self.width + at, feature.mean, *scale) for at in range(feature.width)
                 ]
-            self._width += feature.width
+            self.width += feature.width
         places, targets, self._fill, self._shift, self._scale = np.array(numbers).reshape(-1, 5).T
         self._from = places.astype(int)
         self._to = targets.astype(int)
@@ -77,11 +78,32 @@ class Encoder:
 
     def encode(self, rows: Array) -> Array:
         """Scale and one-hot encode a result of `read`."""
-        x = np.zeros((len(rows), self._width), np.float32)
+        return self.expand(self.compact(rows))
+
+    @property
+    def compact_width(self) -> int:
+        """The number of columns in a result of `compact`."""
+        return len(self._to) + len(self._categories)
+
+    def compact(self, rows: Array) -> Array:
+        """Encode a result of `read` without one-hot columns, so that its size is independent of the categories.
+
+        The scaled numbers come first. Each column of categories follows as the input that is 1, or as -1.
+        """
+        x = np.empty((len(rows), self.compact_width), np.float32)
         numbers = rows[:, self._from]
-        x[:, self._to] = (np.where(np.isnan(numbers), self._fill, numbers) - self._shift) / self._scale
-        for at, inputs in self._categories:
-            places = inputs[np.nan_to_num(rows[:, at], nan=-1).astype(int)]
+        x[:, : len(self._to)] = (np.where(np.isnan(numbers), self._fill, numbers) - self._shift) / self._scale
+        for column, (at, inputs) in enumerate(self._categories, len(self._to)):
+            x[:, column] = inputs[np.nan_to_num(rows[:, at], nan=-1).astype(int)]
+        return x
+
+    def expand(self, compact: Array) -> Array:
+        """Return the inputs for a result of `compact`, which is the same array if there are no categories."""
+        if not self._categories:
+            return compact
+        x = np.zeros((len(compact), self.width), np.float32)
+        x[:, self._to] = compact[:, : len(self._to)]
+        for places in compact[:, len(self._to) :].T.astype(int):
             x[places >= 0, places[places >= 0]] = 1
         return x
 

@@ -1,0 +1,64 @@
+"""The windows of a split for many batches. Each row is encoded once, instead of once for each window."""
+
+from __future__ import annotations
+
+from functools import cached_property, partial
+
+import numpy as np
+
+from roleml.library.data.common.rare_values import Take
+from roleml.library.data.common.reader_tools import Array
+from roleml.library.data.series.encoding import WindowEncoder
+from roleml.library.data.series.reconstruction import ScaledByOwner
+from roleml.library.data.series.timeline import covered_positions
+
+#: One-hot rows are kept only if they need at most this many times the memory of compact ones.
+_LARGEST_GROWTH = 4
+
+
+def encoding_rows_once(take: Take, indices: Array) -> Take:
+    """Return a faster function with the results of `take`. It may get only samples among `indices`."""
+    if isinstance(take, WindowEncoder):
+        return _EncodedWindows(take, indices)
+    if isinstance(take, ScaledByOwner):
+        return ScaledByOwner(take.owners, partial(_reader_of_owner, take, indices), take.shape)
+    return take
+
+
+def _reader_of_owner(take: ScaledByOwner, indices: Array, owner: int) -> Take:
+    return encoding_rows_once(take.reader_of(owner), indices[take.owners[indices] == owner])
+
+
+class _EncodedWindows:
+    """A function like a `WindowEncoder` that keeps the encoded rows of the windows `indices`."""
+
+    def __init__(self, encoder: WindowEncoder, indices: Array) -> None:
+        self._encoder = encoder
+        self._indices = indices
+        self._is_compact = encoder.rows.width > _LARGEST_GROWTH * encoder.rows.compact_width
+        self._has_read = False
+
+    def __call__(self, indices: Array) -> Array:
+        encoder = self._encoder
+        if not self._has_read:  # a trial reads only one batch
+            self._has_read = True
+            return encoder(indices)
+        positions, rows = self._kept
+        x = _gather_windows(rows, positions.searchsorted(indices - (encoder.window - 1)), encoder.window)
+        if self._is_compact:
+            x = encoder.rows.expand(x.reshape(-1, rows.shape[1]))
+        return encoder.as_windows(x, len(indices))
+
+    @cached_property
+    def _kept(self) -> tuple[Array, Array]:
+        """The positions that the windows cover, and the row at each."""
+        positions = covered_positions(self._indices, self._encoder.window)
+        rows = self._encoder.compact_rows(positions)
+        return positions, rows if self._is_compact else self._encoder.rows.expand(rows)
+
+
+def _gather_windows(rows: Array, starts: Array, window: int) -> Array:
+    """Return a flat copy of the `window` contiguous rows from each of the `starts`."""
+    # The view is not kept, since a pickle of it would have each window. `sliding_window_view` is too slow.
+    shape = (max(len(rows) + 1 - window, 0), window * rows.shape[1])
+    return np.ndarray(shape, rows.dtype, rows, strides=rows.strides)[starts]
