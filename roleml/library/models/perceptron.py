@@ -50,11 +50,12 @@ def forward(network: Perceptron, x: Array, linear_layer: int | None = None) -> t
 
     The inputs of the layer with the number `linear_layer` have no activation.
     """
-    inputs = list[Array]()
+    inputs: list[Array] = []
     z = x
     for weight, bias in zip(network.coefs_, network.intercepts_, strict=True):
         inputs.append(z if len(inputs) in (0, linear_layer) else np.maximum(z, 0))
-        z = inputs[-1] @ weight + bias
+        z = inputs[-1] @ weight
+        z += bias
     return inputs, z
 
 
@@ -129,7 +130,8 @@ def backpropagate(
             # with a single output, `matmul` uses no BLAS
             delta = delta.dot(weights[layer].T) if delta.shape[1] == 1 else delta @ weights[layer].T
             if layer != linear_layer:
-                np.putmask(delta, inputs[layer] == 0, 0)
+                bits = delta.view(f"i{delta.itemsize}")  # as integers, even infinities become 0
+                bits *= inputs[layer] != 0
     gradients.flat /= len(delta)
     return gradients
 
@@ -137,10 +139,10 @@ def backpropagate(
 def descend(
     params: Sequence[Array], gradients: Gradients, velocities: list[Array] | None, lr: float, momentum: float
 ) -> list[Array]:
-    """Make a step of SGD in place, and return the new velocities. This uses up the `gradients`."""
+    """Make a step of SGD in place, and return the new velocities. The `gradients` get the factor `-lr`."""
     gradients.flat *= -lr
     changes = gradients.by_param
-    if velocities is None:
+    if velocities is None:  # even without momentum, this turns -0.0 into 0.0
         changes = [momentum * np.zeros_like(change) + change for change in changes]
     elif momentum:
         changes = [momentum * old + change for old, change in zip(velocities, changes, strict=True)]
@@ -149,9 +151,14 @@ def descend(
     return changes
 
 
+def has_finite_norm(values: Array) -> bool:
+    """Return True if the sum of the squares is finite in the dtype of the values."""
+    return math.isfinite(np.vdot(values, values))
+
+
 def is_finite(values: Array) -> bool:
-    """Return True if no value is NaN or infinite. Their sum of squares nearly always tells, and is faster."""
-    return math.isfinite(np.vdot(values, values)) or bool(np.isfinite(values).all())
+    """Return True if no value is NaN or infinite. The norm nearly always tells, and is faster."""
+    return has_finite_norm(values) or bool(np.isfinite(values).all())
 
 
 def as_estimator(network: Perceptron, n_classes: int | None, seed: int) -> Any:

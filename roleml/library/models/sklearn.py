@@ -28,6 +28,7 @@ from roleml.library.models.perceptron import (
     descend,
     expit,
     forward,
+    has_finite_norm,
     initial_weights,
     is_finite,
 )
@@ -213,17 +214,23 @@ class MLPClassifierModel:
                 total += len(y)
         if not total:
             return {}
+        self.__require_finite_weights()
         return {"loss": loss / total}
 
+    @np.errstate(over="ignore", invalid="ignore")  # reported below
     def _step(self, x: Array, y: Array, lr: float) -> float:
         """Train on one batch, and return the sum of its losses."""
+        loss, gradients = self.__loss_and_gradients(x, y)
         params = list(self._parameters().values())
-        with np.errstate(over="ignore", invalid="ignore"):  # reported below
-            loss, gradients = self.__loss_and_gradients(x, y)
-            self._velocities = descend(params, gradients, self._velocities, lr, self.__network.momentum)
-        if not all(map(is_finite, params)):
-            raise ValueError("the weights are no longer finite; use a smaller 'lr', or scale the data")
+        self._velocities = descend(params, gradients, self._velocities, lr, self.__network.momentum)
+        # A step whose squares are finite is too small to make a finite weight infinite.
+        if not has_finite_norm(gradients.flat):
+            self.__require_finite_weights()
         return loss
+
+    def __require_finite_weights(self) -> None:
+        if not all(map(is_finite, self._parameters().values())):
+            raise ValueError("the weights are no longer finite; use a smaller 'lr', or scale the data")
 
     def __loss_and_gradients(self, x: Array, y: Array) -> tuple[float, Gradients]:
         """Return a batch's summed loss, and the gradients of its mean loss: all weights, then all biases."""

@@ -19,6 +19,7 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.batching.array_views import combine, sampler_for
+from roleml.library.data.batching.joint_reads import batches_per_read, read_jointly
 from roleml.library.data.common.batch_transform import BatchTransform
 from roleml.library.data.common.options import BatchOptions, DataOptions
 from roleml.library.data.common.rare_targets import RareTargets
@@ -26,8 +27,10 @@ from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.source import MissingItemError, Source
 from roleml.library.data.common.workers import Job, Workers
+from roleml.library.data.generic.samplers import RandomOneOffIndexSampler, SequentialOneOffIndexSampler
 from roleml.library.data.generic.views import DatasetBatchView, identity
 from roleml.library.data.series.schemas import why_records_are_exposed
+from roleml.library.data.tables.table_source import TableSource
 from roleml.library.floors import floors
 from roleml.shared.allocator import return_freed_memory
 from roleml.shared.running_passes import add_wait_for_data
@@ -328,10 +331,19 @@ class Batches(DatasetBatchView):
                     "it in a background thread; replace 'prefetch' with 'loader_workers'",
                 )
             read = _prefetch(self.__read, index_batches, self.prefetch)
+        elif (count := self.__batches_per_read()) > 1:
+            read = read_jointly(self.__read, index_batches, count)
         else:
             read = map(self.__read, index_batches)
         # transforms draw from the generator of torch, as dropout does, so they run in the model's thread
         return share.sample_source.finish_batches(share, read)
+
+    def __batches_per_read(self) -> int:
+        """Return the number of batches to read at once. Another sampler may depend on the time of a draw."""
+        has_fixed_order = type(self.index_sampler) in (RandomOneOffIndexSampler, SequentialOneOffIndexSampler)
+        if has_fixed_order and self.divider is None and isinstance(self.dataset.sample_source, TableSource):
+            return batches_per_read(self.dataset.schema, self.batch_size)
+        return 1
 
     def __timed(self, batches: Iterator[Any]) -> Iterator[Any]:
         """Yield the batches, and count the time until each one arrives."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import cached_property, partial
+from typing import NamedTuple
 
 import numpy as np
 
@@ -29,6 +30,16 @@ def _reader_of_owner(take: ScaledByOwner, indices: Array, owner: int) -> Take:
     return encoding_rows_once(take.reader_of(owner), indices[take.owners[indices] == owner])
 
 
+class _KeptRows(NamedTuple):
+    """The encoded rows at the positions that some windows cover, which form contiguous stretches."""
+
+    rows: Array
+    #: the first position of each stretch
+    firsts: Array
+    #: for each stretch, the difference between a position and its place in `rows`
+    shifts: Array
+
+
 class _EncodedWindows:
     """A function like a `WindowEncoder` that keeps the encoded rows of the windows `indices`."""
 
@@ -43,18 +54,21 @@ class _EncodedWindows:
         if not self._has_read:  # a trial reads only one batch
             self._has_read = True
             return encoder(indices)
-        positions, rows = self._kept
-        x = _gather_windows(rows, positions.searchsorted(indices - (encoder.window - 1)), encoder.window)
+        rows, firsts, shifts = self._kept
+        starts = indices - (encoder.window - 1)
+        x = _gather_windows(rows, starts - shifts[firsts.searchsorted(starts, "right") - 1], encoder.window)
         if self._is_compact:
             x = encoder.rows.expand(x.reshape(-1, rows.shape[1]))
         return encoder.as_windows(x, len(indices))
 
     @cached_property
-    def _kept(self) -> tuple[Array, Array]:
-        """The positions that the windows cover, and the row at each."""
+    def _kept(self) -> _KeptRows:
         positions = covered_positions(self._indices, self._encoder.window)
         rows = self._encoder.compact_rows(positions)
-        return positions, rows if self._is_compact else self._encoder.rows.expand(rows)
+        if not self._is_compact:
+            rows = self._encoder.rows.expand(rows)
+        begins = np.flatnonzero(np.diff(positions, prepend=-2) > 1)
+        return _KeptRows(rows, positions[begins], positions[begins] - begins)
 
 
 def _gather_windows(rows: Array, starts: Array, window: int) -> Array:

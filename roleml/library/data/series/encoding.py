@@ -62,8 +62,10 @@ class WindowEncoder:
         return np.arange(1 - self.window, 1)
 
     def __call__(self, indices: Array) -> Array:
-        rows = self.sorted_rows.read(self.rows.read, (indices[:, None] + self._offsets).ravel())
-        return self.as_windows(self.rows.encode(rows), len(indices))
+        return self.as_windows(self._encode((indices[:, None] + self._offsets).ravel()), len(indices))
+
+    def _encode(self, positions: Array) -> Array:
+        return self.rows.encode(self.sorted_rows.read(self.rows.read, positions))
 
     def as_windows(self, encoded: Array, count: int) -> Array:
         """Reshape the encoded rows of `count` windows, and write the `constants` into them."""
