@@ -1,4 +1,4 @@
-"""The plain NumPy loops of `device_rounds.py`: the networks of `mlp`, without checks or a limit on the gradient.
+"""The plain NumPy loops of `device_rounds.py`: the networks of `mlp`, without checks or clipping.
 
 Each gets readings `(rows, columns)`, trains on the first 70% of their windows, and validates on the next 10%
 after each epoch. It returns the last validation's error, as a share of the error of a trivial answer.

@@ -3,7 +3,7 @@
 They equal those of scikit-learn's perceptrons, whose import would double a small device's time and memory.
 
 On a small batch, the number of calls to NumPy decides the time. But a faster formula must round in the same
-way, since a run must give the weights of earlier releases, bit for bit.
+way, since a run must give the results of earlier releases, bit for bit.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import numpy.typing as npt
 Array = npt.NDArray[Any]
 
 EPSILON = np.finfo(np.float32).eps
+_ALMOST_ONE = 1 - EPSILON
 
 
 @dataclass
@@ -86,8 +87,8 @@ def cross_entropy(logits: Array, y: Array) -> tuple[float, Array]:
         outputs = class_probabilities(logits)
         one_hot = y[:, None] == np.arange(logits.shape[1])
         likelihoods = outputs[one_hot]
-    # The loss is only reported. `np.clip` would take as long as a small layer.
-    return -float(np.add.reduce(np.log(np.maximum(likelihoods, EPSILON)), axis=None)), outputs - one_hot
+    clipped = np.minimum(np.maximum(likelihoods, EPSILON), _ALMOST_ONE)  # `np.clip` is far slower
+    return -np.add.reduce(np.log(clipped), None, np.float64), outputs - one_hot
 
 
 class Gradients:

@@ -235,19 +235,18 @@ class MLPClassifierModel:
     def __loss_and_gradients(self, x: Array, y: Array) -> tuple[float, Gradients]:
         """Return a batch's summed loss, and the gradients of its mean loss: all weights, then all biases."""
         network = self.__network
-        if self.__task == "regression":
-            x, mean, deviation = self.__standardise(x)
-        inputs, z = forward(network, x, self.__linear_layer)
         if self.__task == "classification":
+            inputs, z = forward(network, x)
             loss, delta = cross_entropy(z, y)
-        elif self.__task == "multilabel":
-            loss = self.__summed_loss(expit(z.astype(np.float64)), y)
-            delta = expit(z) - y
         else:
-            delta = z - (y - mean) / deviation
-            errors = delta * deviation
-            loss = np.vdot(errors, errors) / z.shape[1]
-            delta /= z.shape[1]
+            x, mean, deviation = self.__standardise(x)
+            inputs, z = forward(network, x, self.__linear_layer)
+            loss = self.__summed_loss(self.__outputs(z, mean, deviation), y)
+            if self.__task == "multilabel":
+                delta = expit(z) - y
+            else:
+                delta = z - (y - mean) / deviation
+                delta /= z.shape[1]
             if self.__relative is not None:  # else an almost constant window would outweigh all others
                 variances = deviation**2
                 delta *= variances / (np.add.reduce(variances) / len(variances))
@@ -275,7 +274,9 @@ class MLPClassifierModel:
     def __summed_loss(self, outputs: Array, y: Array) -> float:
         """Sum the samples' losses: squared error for a regression, binary cross entropy for multilabel."""
         if self.__task == "regression":
-            return float(np.square(outputs - y).mean(axis=1).sum())
+            errors = outputs - y
+            errors *= errors
+            return float(np.add.reduce(np.add.reduce(errors, axis=1) / errors.shape[1]))
         return float(-np.log(np.where(y, outputs, 1 - outputs).clip(1e-15)).mean(axis=1).sum())
 
     def test(self, data: Iterable[tuple[Array, Array]]) -> dict[str, float]:

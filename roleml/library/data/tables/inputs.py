@@ -86,7 +86,7 @@ class Encoder:
         return len(self._to) + len(self._categories)
 
     def compact(self, rows: Array) -> Array:
-        """Encode a result of `read` without one-hot columns, so that its size is independent of the categories.
+        """Encode a result of `read` without one-hot columns, which may need much memory.
 
         The scaled numbers come first. Each column of categories follows as the input that is 1, or as -1.
         """
