@@ -72,6 +72,8 @@ def test_the_batches_are_those_that_are_made_one_by_one(
     monkeypatch: pytest.MonkeyPatch, task: str, columns: str, min_count: int, cut: dict[str, Any]
 ) -> None:
     impose_min_count(min_count)
+    if task == "reconstruction" and "series" in cut:
+        cut = cut | {"calibrate": "series"}
     data = read(sensor_log(), window=4, batch_size=5, columns=COLUMNS[columns], **TASKS[task], **cut)
 
     def two_passes() -> list[Any]:
@@ -107,6 +109,13 @@ def test_rounds_of_local_steps_give_the_weights_of_plain_batches(
     fast = weights()
     read_plainly(monkeypatch)
     assert fast == weights()
+
+
+def test_a_split_also_reads_windows_whose_rows_it_does_not_keep() -> None:
+    data = read(sensor_log(), target="state", columns=["heat"], window=4, series="unit")
+    take = data.share("validation").take_inputs
+    windows = [take(index) for index in data.indices("all")[:, None]]
+    np.testing.assert_array_equal(np.concatenate(windows), data.arrays("all")[0])
 
 
 def test_a_sampler_that_draws_on_demand_is_not_read_ahead(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,10 +25,12 @@ def read_jointly(
 ) -> Iterator[tuple[Array, Array]]:
     """Yield `read(batch)` for each batch, with one call for `count` batches. Each has its own memory."""
     remaining = iter(index_batches)
-    while batches := list(islice(remaining, count)):
+    batches = list(islice(remaining, 1))  # a trial needs no more
+    while batches:
         x, y = read(list(chain.from_iterable(batches)))
         begin = 0
         for batch in batches:
             end = begin + len(batch)
             yield x[begin:end].copy(), y[begin:end].copy()
             begin = end
+        batches = list(islice(remaining, count))

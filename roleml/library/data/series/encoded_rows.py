@@ -18,7 +18,7 @@ _LARGEST_GROWTH = 4
 
 
 def encoding_rows_once(take: Take, indices: Array) -> Take:
-    """Return a faster function with the results of `take`. It may get only samples among `indices`."""
+    """Return a faster function with the results of `take`. It keeps the rows of the samples `indices`."""
     if isinstance(take, WindowEncoder):
         return _EncodedWindows(take, indices)
     if isinstance(take, ScaledByOwner):
@@ -36,8 +36,16 @@ class _KeptRows(NamedTuple):
     rows: Array
     #: the first position of each stretch
     firsts: Array
-    #: for each stretch, the difference between a position and its place in `rows`
-    shifts: Array
+    #: the place in `rows` at which each stretch begins, and finally their number
+    bounds: Array
+
+    def places_of(self, starts: Array, window: int) -> Array | None:
+        """Return the places in `rows` of the windows with these first positions, or None if one is absent."""
+        stretches = self.firsts.searchsorted(starts, "right") - 1
+        if (stretches < 0).any():
+            return None
+        places: Array = self.bounds[stretches] + starts - self.firsts[stretches]
+        return places if (places + window <= self.bounds[stretches + 1]).all() else None
 
 
 class _EncodedWindows:
@@ -54,11 +62,12 @@ class _EncodedWindows:
         if not self._has_read:  # a trial reads only one batch
             self._has_read = True
             return encoder(indices)
-        rows, firsts, shifts = self._kept
-        starts = indices - (encoder.window - 1)
-        x = _gather_windows(rows, starts - shifts[firsts.searchsorted(starts, "right") - 1], encoder.window)
+        places = self._kept.places_of(indices - (encoder.window - 1), encoder.window)
+        if places is None:
+            return encoder(indices)
+        x = _gather_windows(self._kept.rows, places, encoder.window)
         if self._is_compact:
-            x = encoder.rows.expand(x.reshape(-1, rows.shape[1]))
+            x = encoder.rows.expand(x.reshape(-1, encoder.rows.compact_width))
         return encoder.as_windows(x, len(indices))
 
     @cached_property
@@ -68,7 +77,7 @@ class _EncodedWindows:
         if not self._is_compact:
             rows = self._encoder.rows.expand(rows)
         begins = np.flatnonzero(np.diff(positions, prepend=-2) > 1)
-        return _KeptRows(rows, positions[begins], positions[begins] - begins)
+        return _KeptRows(rows, positions[begins], np.append(begins, len(rows)))
 
 
 def _gather_windows(rows: Array, starts: Array, window: int) -> Array:
