@@ -26,7 +26,7 @@ def states(x: Array) -> Array:
 
 
 def _windows(x: Array, window: int) -> Array:
-    return sliding_window_view(x, window, axis=0).transpose(0, 2, 1)
+    return np.asarray(sliding_window_view(x, window, axis=0).transpose(0, 2, 1))
 
 
 def _layers(random: np.random.Generator, *widths: int) -> tuple[list[Array], list[Array]]:
@@ -55,6 +55,7 @@ def classify(x: Array, window: int, rounds: int) -> float:
     labels = states(x)[window - 1 :].astype("f")[:, None]
     (w1, w2), (b1, b2) = _layers(random, windows[0].size, HIDDEN, 1)
     held_out = _validation(len(x))
+    loss = mistakes = np.nan
     for _ in range(rounds):
         for picked in _training_batches(random, len(x)):
             inputs, wanted = _flat(windows[picked]), labels[picked]
@@ -87,6 +88,8 @@ def forecast(x: Array, window: int, rounds: int) -> float:
         unit = np.sqrt(np.square(changes).mean(axis=1, keepdims=True)) + 1e-4
         return _flat(changes / unit), (futures[picked] - last[:, :, -1]) / unit[:, :, -1]
 
+    trivial_error = np.square(relative(slice(0, 500))[1]).mean()
+    loss = squared_error = np.nan
     for _ in range(rounds):
         for picked in _training_batches(random, len(x)):
             inputs, wanted = relative(picked)
@@ -102,7 +105,7 @@ def forecast(x: Array, window: int, rounds: int) -> float:
         inputs, wanted = relative(_validation(len(x)))
         squared_error = np.square(np.maximum(inputs @ w1 + b1, 0) @ w2 + b2 - wanted).mean()
     assert np.isfinite(loss)
-    return float(squared_error / np.square(wanted).mean())
+    return float(squared_error / trivial_error)
 
 
 def reconstruct(x: Array, window: int, rounds: int) -> float:
@@ -120,6 +123,7 @@ def reconstruct(x: Array, window: int, rounds: int) -> float:
         third = np.maximum(code @ w3 + b3, 0)
         return first, code, third, third @ w4 + b4 - inputs
 
+    loss = squared_error = np.nan
     for _ in range(rounds):
         for picked in _training_batches(random, len(x)):
             inputs = _flat(windows[picked])
@@ -138,4 +142,4 @@ def reconstruct(x: Array, window: int, rounds: int) -> float:
         inputs = _flat(windows[_validation(len(x))])
         squared_error = np.square(forward(inputs)[-1]).mean()
     assert np.isfinite(loss)
-    return float(squared_error / np.square(inputs).mean())
+    return float(squared_error / np.square(x[_validation(len(x))]).mean())
