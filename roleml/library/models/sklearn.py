@@ -297,7 +297,7 @@ class MLPClassifierModel:
             if observe is not None:
                 observe(ObservedBatch(y, probabilities.copy))
             if self.__task == "classification":
-                correct += int((probabilities.argmax(axis=1) == y).sum())
+                correct += int(np.count_nonzero(probabilities.argmax(axis=1) == y))
                 likelihoods = probabilities[np.arange(len(y)), y.astype(int)]
                 epsilon = np.finfo(float).eps
                 loss -= float(np.log(likelihoods.clip(epsilon, 1 - epsilon)).sum())  # `log_loss` is slower
@@ -362,6 +362,10 @@ class MLPClassifierModel:
         self.__check_samples(x, data)
         if self.__task != "classification":
             return x, y
+        if y.dtype.kind == "i":  # for a small batch, a set is faster than the comparisons below
+            labels = {0, *y.tolist()}
+            if min(labels) == 0 and max(labels) < self.n_classes:
+                return x, y
         unknown = y[(y < 0) | (y >= self.n_classes)]
         if len(unknown):
             raise ValueError(label_message(int(unknown.max()), data, "'n_classes'"))
