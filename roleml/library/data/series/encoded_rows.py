@@ -84,4 +84,4 @@ def _gather_windows(rows: Array, starts: Array, window: int) -> Array:
     """Return a flat copy of the `window` contiguous rows from each of the `starts`."""
     # The view is not kept, since a pickle of it would have each window. `sliding_window_view` is too slow.
     shape = (max(len(rows) + 1 - window, 0), window * rows.shape[1])
-    return np.ndarray(shape, rows.dtype, rows, strides=rows.strides)[starts]
+    return np.asarray(np.ndarray(shape, rows.dtype, rows, strides=rows.strides)[starts])
