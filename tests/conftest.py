@@ -18,7 +18,17 @@ from hypothesis import settings
 #: imports one at the top. Where these tests are left out, no other test can import the packages.
 EXTRA = "torch torchvision safetensors transformers peft PIL mlxtend mlflow tensorboardX nbclient".split()
 EXTRA += ["datasets", "dp_accounting", "openpyxl", "opacus", "optuna", "pandas", "wandb", "xgboost"]
-EXTRA += ["flax", "jax", "keras", "lightning", "optax", "pytorch_lightning"]
+EXTRA += [
+    "flax",
+    "jax",
+    "keras",
+    "lightning",
+    "onnx",
+    "onnxruntime",
+    "onnxscript",
+    "optax",
+    "pytorch_lightning",
+]
 IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILINE)
 #: Windows does not even import a file whose tests all have the mark `posix`.
 ONLY_POSIX = re.compile(r"^pytestmark = .*\bpytest\.mark\.posix\b", re.MULTILINE)
@@ -52,6 +62,7 @@ os.environ["LANGUAGE"] = "C"
 # The models of the tests are so small that optimising their code takes longer than running it.
 os.environ["JAX_DISABLE_MOST_OPTIMIZATIONS"] = "1"
 os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
+os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 os.environ.pop("ROLEML_BROKER", None)
 for variable in ("MAKEFLAGS", "MAKEOVERRIDES", "ARGS"):  # the make of a test would get these from `make test`
     os.environ.pop(variable, None)

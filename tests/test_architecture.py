@@ -70,6 +70,8 @@ HEAVY = {
     "opentelemetry": ("roleml/core/actor/tracing.py",),
     "mlflow": ("roleml/library/",),
     "wandb": ("roleml/library/",),
+    "onnx": ("roleml/library/export/",),
+    "onnxruntime": ("roleml/library/export/runtime.py",),
     "optuna": ("roleml/simulation/sweep/search.py",),
     "tensorboardX": ("roleml/library/",),
     "cloudpickle": ("roleml/messaging/", "roleml/shared/named.py", "roleml/simulation/virtual/"),

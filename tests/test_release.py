@@ -48,6 +48,7 @@ WITH_ONLY_THE_RUNTIME = [
     ("train", "digits --model mlp", NO_NUMPY),
     ("stats", "rows.csv", NO_NUMPY),
     ("predict", "last rows.csv", NO_NUMPY),
+    ("export", "last model.onnx", NO_NUMPY),
     ("hub", "hub.yaml BROKER", NO_NUMPY),
     ("submit", "study.yaml BROKER", NO_NUMPY),
     ("sweep", "app/config.yaml", "roleml[plot]"),

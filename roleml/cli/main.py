@@ -9,7 +9,20 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from roleml.cli import batch, completion, data, predict, run, runs, show, simulate, stats, train, worker
+from roleml.cli import (
+    batch,
+    completion,
+    data,
+    export,
+    predict,
+    run,
+    runs,
+    show,
+    simulate,
+    stats,
+    train,
+    worker,
+)
 from roleml.cli import help as help_command
 from roleml.cli.broker import command as broker
 from roleml.cli.check import command as check
@@ -48,6 +61,7 @@ COMMANDS = [
     data,
     train,
     predict,
+    export,
     stats,
     new,
     run,
@@ -81,7 +95,7 @@ COMMANDS = [
 GROUPS = {
     "start here": "demo train predict new simulate",
     "data and configurations": "data stats check show graph",
-    "results of runs": "runs report compare sweep",
+    "results of runs": "runs report compare sweep export",
     "actors on a RabbitMQ broker": "broker run batch worker doctor",
     "running actors": "status top logs tail call record prometheus",
     "sites and their hub": "hub join devices submit watch stop fetch deliver key ui",
@@ -89,7 +103,18 @@ GROUPS = {
 }
 
 #: These commands import the user's framework, and then either end soon or begin a simulation.
-_WITH_LONG_IMPORTS = ("demo", "train", "simulate", "stats", "predict", "data", "check", "show", "graph")
+_WITH_LONG_IMPORTS = (
+    "demo",
+    "train",
+    "simulate",
+    "stats",
+    "predict",
+    "export",
+    "data",
+    "check",
+    "show",
+    "graph",
+)
 
 DESCRIPTION = "Run, check and observe distributed machine learning applications."
 

@@ -10,10 +10,8 @@ from pathlib import Path
 from tempfile import SpooledTemporaryFile
 from typing import IO, TYPE_CHECKING, Any
 
-from roleml.cli.flags import add_flags, given_flags
-from roleml.shared.extras import missing_extra
+from roleml.cli.stored_model import add_model_flags, add_run_argument, find_run, load_model, usage_errors
 from roleml.shared.printable import printable, write_rows
-from roleml.shared.shell import quote_word
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -41,11 +39,8 @@ def register(commands: Any) -> None:
         epilog=EXIT_CODES,
     )
     add = parser.add_argument
-    add("folder", metavar="RUN", help="folder or id of a run, 'last', or a site's delivered/USER/NAME")
+    add_run_argument(parser)
     add("sources", metavar="DATA", nargs="+", help="tables, image files, or folders of images")
-    add("--model", help="your custom model, as in training, such as my_app.CNN")
-    add("--trust-code", action="store_true", help="use the modules that your site has stored with the model")
-    add("--client", metavar="NAME", help="use this simulated client's local model, as with fedbn or ditto")
     add("--proba", action="store_true", help="add a column with the probability of each class")
     add("--id", metavar="COLUMN", help="column of the tables to print instead of the number of the row")
     add(
@@ -54,22 +49,8 @@ def register(commands: Any) -> None:
         metavar="N",
         help="answer only for the latest N rows of each series, and read only the end of a log",
     )
-    add(
-        "--reference",
-        metavar="DATA",
-        help="rows of normal operation, which give a device's scales and threshold",
-    )
-    add(
-        "--threshold",
-        type=float,
-        metavar="SCORE",
-        help="flag anomalies above this score, not the measured one",
-    )
+    add_model_flags(parser)
     parser.set_defaults(run=run)
-    parser.reads_tables = True
-    parser.later = lambda own: add_flags(
-        own.add_argument_group("options that override the run's"), _options()
-    )
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -84,24 +65,11 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
-    from roleml.federated.loading import load
-    from roleml.library.frameworks.stored_code import MissingCodeError
-    from roleml.runs.finding import LAST, find_folder
-    from roleml.runs.newest_model import TRUSTED_CODE, check_delivered_path, newest_model_in
-    from roleml.shared.named import UNSAVED
+    from roleml.runs.finding import LAST
 
-    check_delivered_path(Path(arguments.folder))
-    folder = find_folder(arguments.folder)
-    try:
-        predictor = load(
-            folder,
-            arguments.model,
-            client=arguments.client,
-            trust_code=arguments.trust_code,
-            reference=arguments.reference,
-            threshold=arguments.threshold,
-            **given_flags(arguments, _options()),
-        )
+    folder = find_run(arguments)
+    with usage_errors(folder):
+        predictor = load_model(folder, arguments)
         if arguments.proba and not predictor.classes:
             raise CommandError("--proba needs a run with classes")
         classes = predictor.classes if arguments.proba else ()
@@ -114,32 +82,8 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
         else:
             write_rows(file, [["file", arguments.id or "row", "prediction", *classes]])
             write_rows(file, _lines(predictor, arguments.sources, arguments.proba, arguments.id))
-    except MissingCodeError as error:
-        if UNSAVED in error.name:
-            hint = (
-                ", or define it in my_app.py and add --model my_app.NAME" if error.option == "model" else ""
-            )
-            raise CommandError(f"{printable(str(error))}, to federated.load in Python{hint}") from error
-        advice = (
-            f"if you trust it, add --{error.option.replace('_', '-')} {printable(quote_word(error.name))}"
-        )
-        if error.option == "model" and (newest_model_in(folder) / TRUSTED_CODE).is_dir():
-            advice = "if your own site has stored this model, add --trust-code"
-        raise CommandError(
-            f"the run needs the code {printable(error.name)}, which RoleML does not run without your "
-            f"consent; {advice}"
-        ) from error
-    except (OSError, ValueError, TypeError, ImportError, AttributeError, RuntimeError) as error:
-        raise CommandError(missing_extra(error) or str(error), of=error) from error
     if arguments.folder == LAST:  # a training that was refused leaves no run, so this may be an earlier one
         print(f"using the model from {folder}", file=sys.stderr)
-
-
-def _options() -> Any:
-    from roleml.experiments.short_form.choices.options import TRAINING
-    from roleml.library.data.common.options import NEW_DATA
-
-    return {name: TRAINING.fields[name] for name in (*NEW_DATA, "model_args")}
 
 
 def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | None) -> Iterator[list[Any]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import logging
 import math
@@ -13,6 +14,7 @@ from typing import Any
 
 from roleml.experiments.short_form.earlier.stored_model import describe_configured_model
 from roleml.library.data.common.strings import some
+from roleml.library.models.files import model_file
 from roleml.library.prediction.calibration import OWN, Calibration, read_calibrations
 from roleml.library.prediction.client_weights import clients_file, read_client_weights
 from roleml.library.prediction.ended_alarms import recently_ended_alarms
@@ -105,7 +107,33 @@ def load(
     elif reconstructs and threshold is None:
         predictor._ended_alarms = recently_ended_alarms(folder)
     predictor.threshold = threshold
+    predictor._origin = origin_of(predictor, folder, model_folder, client)
     return predictor
+
+
+def origin_of(
+    predictor: Predictor, folder: Path, model_folder: Path, client: object = None
+) -> dict[str, str]:
+    """Return the name of a run and the SHA-256 of its weights, if its model is on a table.
+
+    An export cannot read them later, since the run may have been continued or deleted by then.
+    """
+    schema = None if predictor.preparation is None else predictor.preparation.schema
+    if schema is None or not (schema.inputs and schema.shape):
+        return {}
+    try:
+        weights_file = model_file(model_folder)
+    except FileNotFoundError:  # such as that of trees, which cannot be exported
+        return {}
+    try:
+        name = Run.read(folder).id
+    except CommandError:  # a delivered model has its run's number in the name of its folder
+        name = folder.resolve().name
+    checksum = hashlib.sha256()
+    with weights_file.open("rb") as weights:
+        while block := weights.read(2**20):
+            checksum.update(block)
+    return {"run": name, "checksum": checksum.hexdigest(), "client": "" if client is None else str(client)}
 
 
 def _check_threshold(threshold: object, *, reconstructs: bool) -> None:

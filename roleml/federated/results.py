@@ -9,7 +9,7 @@ from typing import Any
 
 from roleml.experiments.notebook import run_as_html
 from roleml.experiments.outcome import Outcome
-from roleml.federated.loading import calibrations_in, load
+from roleml.federated.loading import calibrations_in, load, origin_of
 from roleml.federated.overview import Overview, rounds_in, rounds_of
 from roleml.library.caveats import Caveat
 from roleml.library.prediction.predictor import Predictor
@@ -50,6 +50,7 @@ class Trained(Predictor):
         model = overview.trained(self.folder)
         preparation = None if self.data is None else self.data.preparation
         super().__init__(model, preparation, partial=overview.partial)
+        self._origin = origin_of(self, self.folder, self.folder)
         if preparation is not None and preparation.schema.reconstructs:
             self.calibrations = calibrations_in(self.folder)
 

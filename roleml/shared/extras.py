@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib.util import find_spec
 
 from roleml.shared.shell import quote_word
@@ -22,6 +24,9 @@ EXTRAS = {
     "matplotlib": "plot",
     "mlflow": "mlflow",
     "mlxtend": "mnist",
+    "onnx": "onnx",
+    "onnxruntime": "onnx",
+    "onnxscript": "onnx",
     "opacus": "records",
     "openpyxl": "tables",
     "optuna": "search",
@@ -67,3 +72,15 @@ def missing_extra(error: BaseException) -> str | None:
     if error.name not in EXTRAS:
         return None
     return f"{error.name} is not installed: {install_command(EXTRAS[error.name])}"
+
+
+@contextmanager
+def naming_extra() -> Iterator[None]:
+    """Let the error for a missing module say what to install."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        advice = missing_extra(error)
+        if advice is None:
+            raise
+        raise ModuleNotFoundError(advice, name=error.name) from error

@@ -5,7 +5,9 @@ As root can on POSIX, the system and the administrators can still read them on W
 
 from __future__ import annotations
 
+import errno
 import logging
+import os
 import re
 import stat
 import sys
@@ -18,6 +20,8 @@ if sys.platform == "win32":
 
 logger = logging.getLogger("roleml.files")
 
+#: The extended attribute in which Linux stores a file's access list.
+_POSIX_ACCESS_LIST = "system.posix_acl_access"
 #: Windows' codes for "invalid function" and "not supported", from file systems without access lists.
 _NO_ACCESS_LISTS = (1, 50)
 #: The accounts, by their names in SDDL, whose access leaves a file private: the system, the administrators
@@ -45,6 +49,55 @@ def make_private(path: Path) -> None:
         warn_if_exposed_on_windows(path)
     else:
         path.chmod(0o700 if path.is_dir() else 0o600)
+
+
+def copy_access(original: Path, copy: Path) -> None:
+    """Give a file another one's owner, group, modes and access list. On macOS, the list is not copied.
+
+    Raises:
+        OSError: this user may not set the group, although the rights depend on it.
+    """
+    if sys.platform == "win32":
+        with _using_access_list(original):
+            win32.write_access_list(str(copy), win32.read_access_list(str(original)))
+    else:
+        _copy_owner_and_group(original, copy)
+        if sys.platform == "linux":
+            _copy_posix_access_list(original, copy)
+        mode = stat.S_IMODE(original.stat().st_mode)
+        if stat.S_IMODE(copy.stat().st_mode) != mode:  # a file system without modes refuses any change
+            copy.chmod(mode)
+
+
+if sys.platform != "win32":
+
+    def _copy_owner_and_group(original: Path, copy: Path) -> None:
+        wanted, present = original.stat(), copy.stat()
+        if present.st_gid != wanted.st_gid:
+            try:
+                os.chown(copy, -1, wanted.st_gid)
+            except PermissionError as error:
+                if (wanted.st_mode >> 3) & 0o7 != wanted.st_mode & 0o7:
+                    reason = "A new file cannot keep the group; join it, or use setfacl instead of a group"
+                    raise PermissionError(error.errno, reason) from error
+        if present.st_uid != wanted.st_uid:
+            try:
+                os.chown(copy, wanted.st_uid, -1)
+            except PermissionError:
+                logger.warning("%s gets you as its owner, since only root can keep another one", original)
+
+
+if sys.platform == "linux":
+
+    def _copy_posix_access_list(original: Path, copy: Path) -> None:
+        try:
+            if _POSIX_ACCESS_LIST in os.listxattr(original):
+                os.setxattr(copy, _POSIX_ACCESS_LIST, os.getxattr(original, _POSIX_ACCESS_LIST))
+            else:  # the copy may have inherited one from its folder
+                os.removexattr(copy, _POSIX_ACCESS_LIST)
+        except OSError as error:
+            if error.errno not in (errno.ENODATA, errno.ENOTSUP):
+                raise
 
 
 def is_private(path: Path) -> bool:

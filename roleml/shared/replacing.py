@@ -11,7 +11,7 @@ from os import urandom  # the real one: a simulation may replace it to seed its 
 from pathlib import Path
 
 from roleml.shared.files_in_use import delete_file, move, rename
-from roleml.shared.private_files import make_private
+from roleml.shared.private_files import copy_access, make_private
 
 _LONGEST_NAME_BYTES = 200
 #: the answers of a file system that lacks a function
@@ -40,8 +40,7 @@ def replacing(
         OSError: the file cannot be written. The error names the file, not its draft.
     """
     target = Path(os.path.realpath(file))
-    name = os.fsencode(Path(file).name)[-_LONGEST_NAME_BYTES:].decode(errors="ignore")
-    hidden = target.parent / f".new{'' if only_writer else urandom(4).hex()}-{name}"
+    hidden = target.parent / _draft_name(file, only_writer=only_writer)
     draft = hidden / Path(file).name if same_name else hidden
     try:
         if not _can_be_replaced(file, target.parent):
@@ -84,6 +83,33 @@ def replace_secret(file: str | os.PathLike[str], content: bytes) -> None:
         draft.write_bytes(content)
 
 
+def replace_for_readers(file: Path, content: bytes) -> None:
+    """Replace a file that other users' programs read, and keep its owner, group, modes and access list.
+
+    Unlike `replacing`, this never writes in place. Raises OSError, and then the file is unchanged.
+    """
+    target = Path(os.path.realpath(file))
+    draft = target.parent / _draft_name(file, only_writer=False)
+    is_new = not target.exists()
+    try:
+        if not is_new and not target.is_file():
+            raise OSError(errno.EINVAL, "It is not a regular file")
+        draft.touch(0o666 if is_new else 0o600, exist_ok=False)
+        draft.write_bytes(content)
+        _sync(draft)
+        if not is_new:
+            copy_access(target, draft)
+        rename(draft, target)
+        sync_folder(target.parent)
+    except OSError as error:
+        raise OSError(
+            error.errno, error.strerror, os.fspath(file), getattr(error, "winerror", None)
+        ) from error
+    finally:
+        with suppress(OSError):
+            draft.unlink()
+
+
 def create_secret(file: Path, content: bytes) -> None:
     """Write a whole file that only its owner can read, unless it exists. Of two writers, the first wins."""
     draft = file.with_name(f".new{urandom(4).hex()}-{file.name}")
@@ -102,6 +128,11 @@ def sync_folder(folder: Path) -> None:
     """Force the names in a folder to the disk, so that a power cut does not undo a new file."""
     with suppress(OSError):  # not every system can open a folder
         _sync(folder)
+
+
+def _draft_name(file: str | os.PathLike[str], *, only_writer: bool) -> str:
+    name = os.fsencode(Path(file).name)[-_LONGEST_NAME_BYTES:].decode(errors="ignore")
+    return f".new{'' if only_writer else urandom(4).hex()}-{name}"
 
 
 def _can_be_replaced(file: str | os.PathLike[str], folder: Path) -> bool:

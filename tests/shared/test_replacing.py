@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import errno
 import os
+import struct
+import sys
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from roleml.shared.private_files import is_private
-from roleml.shared.replacing import create_secret, replace_text, replacing
+from roleml.shared.replacing import create_secret, replace_for_readers, replace_text, replacing
 
 
 @pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "full"), ValueError("no"), KeyboardInterrupt()])
@@ -136,3 +138,58 @@ def test_the_first_secret_stays(tmp_path, monkeypatch, has_links):
     assert file.read_bytes() == b"first"
     assert is_private(file)
     assert list(tmp_path.iterdir()) == [file]
+
+
+def test_a_reader_keeps_the_old_content_of_a_file_that_is_replaced_for_it(tmp_path: Path) -> None:
+    file = tmp_path / "model"
+    replace_for_readers(file, b"old")
+    (tmp_path / "old name").hardlink_to(file)
+    replace_for_readers(file, b"new")
+    assert {each.name: each.read_bytes() for each in tmp_path.iterdir()} == {
+        "model": b"new",
+        "old name": b"old",
+    }
+
+
+def test_a_file_for_readers_is_never_written_in_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EBUSY, "Device or resource busy")
+
+    file = tmp_path / "model"
+    file.write_bytes(b"old")
+    monkeypatch.setattr("roleml.shared.replacing.rename", refuse)
+    with pytest.raises(OSError, match="busy") as raised:
+        replace_for_readers(file, b"new")
+    assert raised.value.filename == str(file)
+    assert {each.name: each.read_bytes() for each in tmp_path.iterdir()} == {"model": b"old"}
+
+
+def access_list_for(user: int) -> bytes:
+    """Return Linux's form of a list that lets only the owner and one other user read."""
+    entries = [(0x01, 6, -1), (0x02, 4, user), (0x04, 0, -1), (0x10, 4, -1), (0x20, 0, -1)]
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+
+
+def rights_of(file: Path) -> tuple[object, ...]:
+    names = os.listxattr(file) if sys.platform == "linux" else []
+    status = file.stat()
+    return status.st_mode, status.st_uid, status.st_gid, {name: os.getxattr(file, name) for name in names}
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize("has_own_list", [False, True])
+def test_a_file_for_readers_keeps_its_owner_modes_and_access_list(tmp_path: Path, has_own_list: bool) -> None:
+    file = tmp_path / "model"
+    file.write_bytes(b"old")
+    file.chmod(0o440)
+    if os.geteuid() == 0:
+        os.chown(file, 1234, 5678)
+    if sys.platform == "linux":
+        os.setxattr(tmp_path, "system.posix_acl_default", access_list_for(1))
+        if has_own_list:
+            os.setxattr(file, "system.posix_acl_access", access_list_for(2))
+    before = rights_of(file)
+    replace_for_readers(file, b"new")
+    assert (file.read_bytes(), rights_of(file)) == (b"new", before)

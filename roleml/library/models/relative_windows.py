@@ -16,7 +16,7 @@ import numpy.typing as npt
 Array = npt.NDArray[Any]
 
 #: the unit of a column that is constant within a window
-_SMALLEST_UNIT = 1e-4
+SMALLEST_UNIT = 1e-4
 
 
 class RelativeWindows:
@@ -29,13 +29,18 @@ class RelativeWindows:
         self._steps = steps
         self._mean, self._deviation = np.array(scale, float)
 
+    @property
+    def settings(self) -> tuple[int, Array, Array]:
+        """The steps of a window, and the means and the deviations of the targets."""
+        return self._steps, self._mean, self._deviation
+
     def standardise(self, x: Array, outputs: int) -> tuple[Array, Array, Array]:
         """Return a network's inputs, and the offset and the factor that make its outputs a forecast."""
         windows = x.reshape(len(x), self._steps, -1)
         targets = len(self._mean)
         last = windows[:, -1]
         changes = windows - _repeat(last, self._steps)
-        unit = np.sqrt(_sum_over_steps(np.square(changes)) / self._steps) + _SMALLEST_UNIT
+        unit = np.sqrt(_sum_over_steps(np.square(changes)) / self._steps) + SMALLEST_UNIT
         if self._steps == 1:  # nothing tells the size of a change
             unit = np.ones_like(last)
         changes /= _repeat(unit, self._steps)

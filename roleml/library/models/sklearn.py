@@ -398,6 +398,10 @@ class MLPClassifierModel:
         weights = {f"weight_{i}": array for i, array in enumerate(self.__network.coefs_)}
         return weights | {f"bias_{i}": array for i, array in enumerate(self.__network.intercepts_)}
 
+    def _layout(self) -> tuple[str, Array, RelativeWindows | None, int | None]:
+        """Return the task, the scale, the form of windows, and the layer whose inputs have no activation."""
+        return self.__task, self.__scale, self.__relative, self.__linear_layer
+
     def _flat(self, x: Array) -> npt.NDArray[np.float32]:
         """Return a batch as a float32 matrix with one row for each sample."""
         return np.asarray(x, dtype=np.float32).reshape(len(x), -1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import logging
 import math
 import os
@@ -24,15 +25,17 @@ from roleml.library.data.preparation import Preparation
 from roleml.library.data.series.new_rows import with_latest
 from roleml.library.data.series.reconstruction import anomaly_scores
 from roleml.library.data.series_data import SeriesData
+from roleml.library.export.subject import Answer, Subject, check_exportable
 from roleml.library.models.arrays import as_array, as_labels
 from roleml.library.models.turns import keep_on_device
-from roleml.library.prediction.calibration import Calibration, has_scores, with_reference
+from roleml.library.prediction.calibration import OWN, Calibration, has_scores, with_reference
 from roleml.library.prediction.client_weights import WHERE_SITES_KEEP_MODELS
 from roleml.library.prediction.ended_alarms import EndedAlarm
 from roleml.library.prediction.row_names import cells_by_row, numbers_of_good_rows
 from roleml.library.prediction.sample_order import follows_order_of_samples
-from roleml.library.prediction.series import NewSeries
+from roleml.library.prediction.series import NewSeries, choose_calibration
 from roleml.library.trees.forest import Forest
+from roleml.shared.extras import naming_extra
 
 logger = logging.getLogger("roleml.data")
 
@@ -60,6 +63,9 @@ class Predictor:
     """The score above which `predict` flags an anomaly. By default, each client has its own."""
     #: the alarms that this delivered model, or one of the last week, has ended
     _ended_alarms: Sequence[EndedAlarm] = ()
+
+    #: the `run`, the `checksum` of its weights, and any `client`, for an exported file
+    _origin: Mapping[str, str] = MappingProxyType({})
 
     def __init__(
         self, model: Any, preparation: Preparation | None, *, partial: bool = False, keeps_shares: bool = True
@@ -185,9 +191,7 @@ class Predictor:
         """Yield the result of `predict` in blocks with their `scores`, if the model `answers_by_row`."""
         preparation = self._preparation()
         series = NewSeries(preparation, samples, self.calibrations)
-        for alarm in self._ended_alarms:
-            if alarm.is_recent:  # an application may use this object for months
-                logger.warning("%s", alarm)
+        self._warn_of_ended_alarms()
         for indices, x in series.blocks(_block_size(preparation)):
             scores = self._series_scores(x, indices[0]) if has_scores(self._model) else None
             if scores is None:
@@ -200,6 +204,11 @@ class Predictor:
                 [place | answer for place, answer in zip(series.places(indices), answers, strict=True)],
                 scores,
             )
+
+    def _warn_of_ended_alarms(self) -> None:
+        for alarm in self._ended_alarms:
+            if alarm.is_recent:  # an application may use this object for months
+                logger.warning("%s", alarm)
 
     def _series_scores(self, x: Array, before: int) -> Array:
         """Return the `scores` for a block of windows, or of rows to reconstruct."""
@@ -248,6 +257,65 @@ class Predictor:
     def measure_calibration(self, data: SeriesData) -> Calibration:
         """Return the scales of a training set, and this model's threshold on the validation set."""
         return Calibration.measure(self._model, data)
+
+    def export(self, file: str | os.PathLike[str], *, series: str | None = None) -> dict[str, Any]:
+        """Write an ONNX file that takes raw columns by name, and gives the results of `predict`.
+
+        This needs the extra `onnx`. It covers `mlp`, scikit-learn's linear models, and torch and Lightning
+        modules, on tables and windows. The file is compared with `predict`, and then replaced atomically.
+        Return its contract, which its metadata also have: the inputs, the outputs, the window and the run.
+
+        Args:
+            file: a path that ends with `.onnx`.
+            series: after `calibrate: series`, the series whose scales and threshold the file gets.
+
+        Raises:
+            ValueError: the model or a step of its preprocessing cannot be exported. No file has changed.
+        """
+        if Path(file).suffix.lower() != ".onnx":  # else the arguments of `predict` would destroy a table
+            raise ValueError(f"{file} is not the name of an ONNX file; write one that ends with .onnx")
+        subject = self._export_subject(None if series is None else str(series))
+        self._warn_of_ended_alarms()
+        with naming_extra():
+            from roleml.library.export.onnx_file import write_onnx_file
+
+            return write_onnx_file(subject, Path(file))
+
+    def _export_subject(self, series: str | None) -> Subject:
+        """Return the model for an export, with the scales and the threshold of one device or series."""
+        check_exportable(self._model, self.preparation)
+        preparation = self._preparation()
+        if not has_scores(self._model):
+            raise ValueError("the model's outputs are neither classes nor numbers; use 'predict'")
+        if series is not None and preparation.options.calibrate != "series":
+            raise ValueError("'series' is for a model that was trained with 'calibrate: series'; remove it")
+        schema = preparation.schema
+        predictor = copy.copy(self)
+        predictor.preparation = preparation.without_units()
+        if schema.reconstructs:
+            calibration = choose_calibration(self.calibrations, series)
+            schema = calibration.applied_to(schema)
+            predictor.calibrations = {OWN: calibration}
+            if self.threshold is None:
+                predictor.threshold = calibration.threshold
+        return Subject(
+            self._model,
+            preparation,
+            schema,
+            self._kind_of_answer(schema),
+            self.classes,
+            predictor.threshold if schema.reconstructs else None,
+            {**self._origin, "series": series or ""},
+            predictor.predict,
+            predictor.scores,
+        )
+
+    def _kind_of_answer(self, schema: Schema) -> Answer:
+        if schema.reconstructs:
+            return "anomaly"
+        if not self.classes or (not schema.classes and self._keeps_shares):
+            return "numbers"
+        return "labels" if schema.task == "multilabel" and not self._predicts_one_class else "class"
 
     def _preparation(self) -> Preparation:
         """Return the preparation of a model that can predict."""

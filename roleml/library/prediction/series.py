@@ -71,10 +71,7 @@ class NewSeries:
         """Return each sample's place among the `clients`. The rows name their client, or their file does."""
         source = self._source
         if not clients:
-            raise ValueError(
-                f"the model needs a device's own scaling and threshold; {MEASURE_OWN}. For a simulated "
-                f"client, name it, as in {_NAME_CLIENT}"
-            )
+            raise _unnamed_client_error(clients)
         if len(clients) == 1 or OWN in clients:
             return np.full(len(source.parts), clients.index(OWN) if OWN in clients else 0)
         numbers = {name: number for number, name in enumerate(clients)}
@@ -83,10 +80,7 @@ class NewSeries:
         names = (owner or stems[file] for owner, file in zip(source.owners, files, strict=True))
         owners = np.array([numbers.get(name, -1) for name in names])
         if (owners[self._indices] < 0).any():
-            raise ValueError(
-                f"each client has its own scaling and threshold; name one of {some(clients)}, as in "
-                f"{_NAME_CLIENT}. For another device, {MEASURE_OWN}"
-            )
+            raise _unnamed_client_error(clients)
         return owners
 
     def _choose_series(self) -> tuple[list[Calibration], Array]:
@@ -104,6 +98,34 @@ class NewSeries:
         owners = np.zeros(len(source.parts), int)
         owners[self._indices] = places.ravel()
         return calibrations, owners
+
+
+def choose_calibration(calibrations: Mapping[str, Calibration], series: str | None) -> Calibration:
+    """Return the one calibration of a device, or of its named series. Raise ValueError without such a one."""
+    if OWN not in calibrations and len(calibrations) != 1:
+        owners = [each for each in calibrations.values() if series in each.series]
+        if len(owners) != 1:
+            raise _unnamed_client_error(list(calibrations))
+        return owners[0].for_series(series)
+    client = calibrations.get(OWN) or next(iter(calibrations.values()))
+    if series is None and len(client.series) > 1:
+        raise ValueError(
+            f"each series has its own scaling and threshold; name one of {some(client.series)}, as in "
+            "export(..., series=NAME) or --series NAME"
+        )
+    return client.for_series(series)
+
+
+def _unnamed_client_error(clients: list[str]) -> ValueError:
+    if not clients:
+        return ValueError(
+            f"the model needs a device's own scaling and threshold; {MEASURE_OWN}. For a simulated "
+            f"client, name it, as in {_NAME_CLIENT}"
+        )
+    return ValueError(
+        f"each client has its own scaling and threshold; name one of {some(clients)}, as in "
+        f"{_NAME_CLIENT}. For another device, {MEASURE_OWN}"
+    )
 
 
 def _times(source: WindowSource, indices: Array) -> list[Any]:

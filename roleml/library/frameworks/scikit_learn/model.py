@@ -345,6 +345,11 @@ class EstimatorModel:
             correct = scores.argmax(axis=1) == y
         return {"accuracy": float(correct.mean()), "loss": float(-np.log(likelihoods.clip(1e-15)).mean())}
 
+    @property
+    def class_order(self) -> Any:
+        """The place of each class among those of the estimator, which sorts them."""
+        return np.argsort(np.argsort(self._labels))
+
     def scores(self, x: Any) -> Any:
         """Return the class probabilities for a batch, or the predicted values of a regression.
 
@@ -352,7 +357,7 @@ class EstimatorModel:
         """
         if self._task == "regression":
             return self.estimator.predict(self._preprocess(x)) * self._deviation + self._mean
-        order = np.argsort(np.argsort(self._labels))  # scikit-learn sorts the classes
+        order = self.class_order
         if hasattr(self.estimator, "predict_proba"):
             return self.estimator.predict_proba(self._preprocess(x))[:, order]
         margins = self.estimator.decision_function(self._preprocess(x))

@@ -1,0 +1,1 @@
+"""A trained model with its preprocessing as one ONNX file. These modules need the extra `onnx`."""

@@ -1,0 +1,153 @@
+"""The nodes of a torch or Lightning module, which `torch.onnx` converts."""
+
+from __future__ import annotations
+
+import io
+import logging
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stderr
+from typing import Any
+
+import numpy as np
+import onnx
+import onnxscript  # noqa: F401  # without it, the error names the extra
+import torch
+from torch import nn
+
+from roleml.library.data.common.reader_tools import Array
+from roleml.library.export.graph import OPSET, Graph
+from roleml.library.export.runtime import run_batches
+from roleml.library.models.arrays import as_array
+from roleml.library.models.torch.base import SimpleTorchModel
+from roleml.library.models.torch.calls import prediction_in
+from roleml.library.models.torch.copies import copy_module
+
+_ADVICE = "change its 'forward', or serve it with the recipe in examples/serving"
+#: the functions with which a model may turn its module's outputs into `scores`
+_LINKS = {
+    "Identity": torch.clone,
+    "Softmax": lambda outputs: outputs.softmax(dim=1),
+    "Sigmoid": torch.sigmoid,
+    "Exp": torch.exp,
+}
+
+
+class _FlatPrediction(nn.Module):
+    """A module that returns only another one's prediction, with a row for each sample."""
+
+    def __init__(self, module: nn.Module) -> None:
+        super().__init__()
+        self.module = module
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        prediction = prediction_in(self.module(x))
+        assert prediction is not None
+        return prediction.reshape(x.shape[0], -1).double()
+
+
+def add_module(graph: Graph, model: SimpleTorchModel, x: str, example: Array) -> str:
+    """Return the model's `scores`. `example` is a batch of inputs. Raise ValueError if torch cannot do it."""
+    module = _FlatPrediction(copy_module(model.module)).cpu().eval()
+    batch = torch.tensor(example)
+    link = _find_link(module, batch, as_array(model.scores(example)))  # type: ignore[attr-defined]
+    x = graph.reshape(x, example.shape[1:])
+    for_any_batch = _convert_for_any_batch(module, batch)
+    if for_any_batch is None:
+        outputs = graph.apply("Flatten", graph.apply_to_each(_convert(module, batch[:1], None).graph, x))
+    else:
+        outputs = graph.insert(for_any_batch.graph, x)
+    return graph.sigmoid(outputs) if link == "Sigmoid" else graph.apply(link, outputs)
+
+
+def _find_link(module: nn.Module, batch: torch.Tensor, scores: Array) -> str:
+    """Return the operator that comes closest to turning a module's outputs into these scores."""
+    with torch.no_grad():
+        outputs = module(batch)
+    if outputs.numel() != scores.size:
+        raise ValueError(f"the module cannot be exported, since its outputs are not one row each; {_ADVICE}")
+    differences = {
+        name: np.abs(link(outputs).numpy() - scores.reshape(outputs.shape)).max()
+        for name, link in _LINKS.items()
+    }
+    return min(differences, key=differences.__getitem__)
+
+
+def _convert_for_any_batch(module: nn.Module, batch: torch.Tensor) -> onnx.ModelProto | None:
+    """Return None if the result only suits this size of batch. Torch takes `len(x)` for a constant."""
+    sizes = [1, len(batch) + 1]
+    try:
+        converted = _convert(module, batch, {0: torch.export.Dim.AUTO})
+        name = converted.graph.input[0].name
+        others = [{name: np.resize(batch.numpy(), (size, *batch.shape[1:]))} for size in sizes]
+        results = run_batches(converted.SerializeToString(), others)
+    except ValueError:  # the conversion for single samples reports any other cause
+        return None
+    with torch.no_grad():
+        width = module(batch).shape[1]
+    is_fitting = [outputs.shape for (outputs,) in results] == [(size, width) for size in sizes]
+    return converted if is_fitting else None
+
+
+def _convert(module: nn.Module, batch: torch.Tensor, dynamic_axes: dict[int, Any] | None) -> onnx.ModelProto:
+    try:
+        with _without_messages():
+            program = torch.onnx.export(
+                module,
+                (batch,),
+                dynamo=True,
+                opset_version=OPSET,
+                dynamic_shapes=(dynamic_axes,),
+                optimize=True,
+                verbose=False,
+            )
+    except torch.onnx.OnnxExporterError as error:
+        cause = str(error.__cause__ or error).strip().partition("\n")[0]
+        raise ValueError(f"torch cannot convert the module to ONNX ({cause}); {_ADVICE}") from error
+    assert program is not None
+    converted: onnx.ModelProto = program.model_proto
+    for each in _with_subgraphs(converted.graph):
+        _remove_notes(each)
+        for node in each.node:
+            if node.domain not in ("", "ai.onnx"):
+                raise ValueError(
+                    f"the module needs the operator {node.domain}.{node.op_type}, which is not standard "
+                    f"ONNX; {_ADVICE}"
+                )
+    return converted
+
+
+def _with_subgraphs(graph: onnx.GraphProto) -> Iterator[onnx.GraphProto]:
+    yield graph
+    for node in graph.node:
+        for attribute in node.attribute:
+            if attribute.HasField("g"):
+                yield from _with_subgraphs(attribute.g)
+
+
+def _remove_notes(graph: onnx.GraphProto) -> None:
+    """Remove torch's stack traces, which have the paths and the source lines of the user's code."""
+    parts: list[Any] = [
+        graph,
+        *graph.node,
+        *graph.initializer,
+        *graph.input,
+        *graph.output,
+        *graph.value_info,
+    ]
+    for part in parts:
+        part.ClearField("metadata_props")
+        part.ClearField("doc_string")
+
+
+@contextmanager
+def _without_messages() -> Iterator[None]:
+    """Hide the pages that the converter writes about its own internals. The export checks the result."""
+    disabled_level = logging.root.manager.disable
+    logging.disable(logging.ERROR)
+    try:
+        with warnings.catch_warnings(), redirect_stderr(io.StringIO()):
+            warnings.simplefilter("ignore")
+            yield
+    finally:
+        logging.disable(disabled_level)

@@ -1,0 +1,3 @@
+from __future__ import annotations
+
+from tests.federated.conftest import in_own_folder  # noqa: F401
