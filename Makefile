@@ -170,7 +170,7 @@ browser: | broker ## install Debian's chromium for the tests of web pages, if th
 bubblewrap: | browser ## install Debian's bubblewrap for the tests of the sandbox, if there is none (needs root)
 	@tests/install-bubblewrap.sh || true
 
-node: ## install Debian's Node.js if there is none (needs root), and the packages of examples/node
+node: ## install Debian's Node.js if there is none (needs root), and the packages of examples/node and examples/onnx
 	@tests/install-node.sh || true
 
 lint-node: node ## the linter and the type checker of examples/node
@@ -220,7 +220,7 @@ schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, e
 	$(BIN)/python docs/tools/generate.py
 
 clean: ## delete .venv, caches and build output, but not runs/
-	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest .venv-oldest $(WINDOWS) build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants examples/node/node_modules
+	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest .venv-oldest $(WINDOWS) build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants examples/*/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A stamp per set of packages: a second run finds it newer than the versions and starts at once. The build backend

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Installs Debian's Node.js and npm if they are missing, and then the packages of examples/node. If these are up to date,
-# this does nothing. It never waits for input.
+# Installs Debian's Node.js and npm if they are missing, and then the packages of examples/node and examples/onnx.
+# If these are up to date, this does nothing. It never waits for input.
 set -eu
 
 say() { echo "install-node.sh: $*" >&2; }
@@ -24,8 +24,10 @@ if ! command -v node >/dev/null || ! command -v npm >/dev/null; then
         apt-get install -y -qq --no-install-recommends -o Dpkg::Use-Pty=0 nodejs npm </dev/null >/dev/null
 fi
 
-cd "$(dirname "$0")/../examples/node"
-# npm writes this file at the end of an installation.
-if [ -z "$(find node_modules/.package-lock.json -newer package-lock.json 2>/dev/null)" ]; then
-    npm ci --include=dev --ignore-scripts --no-audit --no-fund </dev/null
-fi
+cd "$(dirname "$0")/../examples"
+for example in node onnx; do
+    # npm writes this file at the end of an installation.
+    if [ -z "$(find $example/node_modules/.package-lock.json -newer $example/package-lock.json 2>/dev/null)" ]; then
+        (cd $example && npm ci --include=dev --ignore-scripts --no-audit --no-fund </dev/null)
+    fi
+done

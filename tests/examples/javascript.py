@@ -17,8 +17,8 @@ TEST_ROLE = Path(__file__).with_name("javascript_role.mjs")
 class NodeProgram(Program):
     """A process of `node SCRIPT ...`, with the interface of a Python `Program`."""
 
-    def __init__(self, script: Path, *arguments: str, broker: str = "") -> None:
-        is_installed = shutil.which("node") and (EXAMPLE / "node_modules").exists()
+    def __init__(self, script: Path, *arguments: str, broker: str = "", example: Path = EXAMPLE) -> None:
+        is_installed = shutil.which("node") and (example / "node_modules").exists()
         assert is_installed, "this test needs Node.js and the example's packages: run `make node`"
         self.text = ""
         self._process = subprocess.Popen(

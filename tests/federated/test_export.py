@@ -1,9 +1,10 @@
-"""The recipes of the manual serve a trained model in a process that cannot import RoleML."""
+"""The recipes of `examples/serving` serve a trained model in a process that cannot import RoleML."""
 
 from __future__ import annotations
 
 import json
 import runpy
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -20,7 +21,7 @@ from sklearn.preprocessing import StandardScaler
 from torch import nn
 
 from roleml import federated
-from tests.manual import DOCS, write_named_blocks
+from tests.programs import ROOT
 
 WITHOUT_ROLEML = """
 import json, runpy, sys
@@ -34,8 +35,8 @@ SHORT = {"clients": 2, "rounds": 2, "quiet": True}
 
 @pytest.fixture(autouse=True)
 def patients(in_own_folder: None) -> None:
-    """Write the recipes, and a table with gaps, dates, categories, booleans and a constant column."""
-    write_named_blocks(Path(), DOCS / "train/predict.md")
+    """Copy the recipes, and write a table with gaps, dates, categories, booleans and a constant column."""
+    shutil.copytree(ROOT / "examples/serving", Path(), dirs_exist_ok=True)
     random = np.random.default_rng(0)
     age = random.normal(60, 10, 120).round()
     table = pd.DataFrame(

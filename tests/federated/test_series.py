@@ -28,7 +28,7 @@ from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.library.caveats import CaveatKind
 from roleml.shared.named import as_named
-from tests.manual import DOCS, write_named_blocks
+from tests.programs import ROOT
 
 ROWS = 300
 SHORT = {"rounds": 2, "quiet": True}
@@ -417,10 +417,10 @@ def test_the_export_recipe_makes_the_same_windows(options: dict[str, Any], table
     both["heat"] = both["heat"].mask(random.random(len(both)) < 0.1)
     both.drop(range(100, 110)).sample(frac=1, random_state=0).to_csv("both.csv", index=False)
     run = federated.train("mlp", "both.csv", series="meter", clients=2, **options)
-    write_named_blocks(Path(), DOCS / "train/predict.md")
     description = json.loads((run.folder / "predictor.json").read_text())
     scales = run.calibrations[""].scales if run.calibrations else None
-    x = runpy.run_path("preprocessing.py")["preprocess"]("both.csv", description, scales)
+    preprocess = runpy.run_path(str(ROOT / "examples/serving/preprocessing.py"))["preprocess"]
+    x = preprocess("both.csv", description, scales)
     outputs = run.model.scores(x)
     if scales:
         outputs = np.square(outputs - x.reshape(outputs.shape)).mean(axis=1)
