@@ -30,6 +30,7 @@ WITHOUT_A_BROKER = {
     "stats patients.csv": "diagnosis",
     "train patients.csv --target diagnosis --model mlp --clients 2 --rounds 1": "accuracy",
     "predict last patients.csv": "patients.csv",
+    "export last patients.onnx": "probabilities",
     "runs": "complete",
     "report last": "report.html",
     "logs last": "server",

@@ -48,7 +48,7 @@ class InventedRows:
     def _invent(self, column: Column, random: np.random.Generator) -> Array:
         values = _usual_values(column, self._count, random)
         if self._window and column.input.kind == "date":  # `predict` may take these as the rows' times
-            return np.floor(values.min()) + np.arange(self._count)
+            return np.asarray(np.floor(values.min()) + np.arange(self._count))
         if column.input.kind == "vector":
             return values
         is_faulty = random.random(self._count) < _FAULTY_SHARE

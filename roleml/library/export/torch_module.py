@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import logging
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stderr
 from typing import Any
 
@@ -25,7 +25,7 @@ from roleml.library.models.torch.copies import copy_module
 
 _ADVICE = "change its 'forward', or serve it with the recipe in examples/serving"
 #: the functions with which a model may turn its module's outputs into `scores`
-_LINKS = {
+_LINKS: dict[str, Callable[[torch.Tensor], torch.Tensor]] = {
     "Identity": torch.clone,
     "Softmax": lambda outputs: outputs.softmax(dim=1),
     "Sigmoid": torch.sigmoid,
