@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
+from roleml.runs.folder import HUB_RECORD
 from roleml.runs.input_files import DATA_CHECKSUM
 from roleml.runs.run import Run
 
@@ -30,6 +33,29 @@ def place_of(run: Run | None) -> str:
     if run is not None and AT_HUB in run.details:
         return "hub"
     return "local"
+
+
+def held_back_notice(run: Run) -> str:
+    """Return why the hub holds a run's model back, or an empty text.
+
+    A downloaded run has the reason in its details. For a folder of the hub, its audit log has it.
+    """
+    folder = run.folder.resolve()
+    if HELD_BACK in run.details or not folder.name.isdecimal():
+        return str(run.details.get(HELD_BACK, ""))
+    number = int(folder.name)
+    advice = f"to deliver it anyway, run 'roleml deliver {number}'"
+    notice = ""
+    with suppress(OSError), (folder.parent.parent / HUB_RECORD).open("rb") as lines:
+        for line in lines:
+            with suppress(ValueError):  # a crash may have cut it off
+                match json.loads(line):
+                    case {"event": "held back", "number": of_run, "reason": reason} if of_run == number:
+                        notice = f"the model is held back: {reason}; {advice}"
+                    # a restored hub may submit another run with this number
+                    case {"event": "delivered" | "submitted", "number": of_run} if of_run == number:
+                        notice = ""
+    return notice
 
 
 def with_places(runs: Sequence[Run | None], settings: Sequence[Any]) -> list[Any]:

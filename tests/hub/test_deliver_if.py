@@ -18,6 +18,7 @@ from scipy import stats
 
 from roleml import federated
 from roleml.cli.hub.submit import _watch_until_result
+from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_hub.holding_back import unmet_conditions
 from roleml.hub.at_hub.rosters import CANNOT_COMPARE
@@ -283,6 +284,11 @@ def test_a_class_that_has_left_the_latest_rows_holds_a_model_back_and_its_report
         _, run = fetch(place.alice, 2, tmp_path / "fetched")
         return html.unescape((run.folder / "report.html").read_text("utf-8"))
 
+    def report_at_hub(number):
+        page = tmp_path / "at-hub.html"
+        assert main(["report", str(place.folder / "runs" / str(number)), "--output", str(page)]) == 0
+        return html.unescape(page.read_text("utf-8"))
+
     options = {**STATE, "window": 3, "start_from": {"delivered": "wear"}}
     first = nights.run(options | {"latest": 200}, deliver_if="all-classes")
     assert (first.view.held_back, CaveatKind.CLASSES_NOT_TESTED in kinds_of(first)) == ("", False)
@@ -298,8 +304,10 @@ def test_a_class_that_has_left_the_latest_rows_holds_a_model_back_and_its_report
 
     place.check_in(place.hub.roles["machine"])
     assert f"the model 'wear' is held back: {FORGOTTEN}; to deliver it anyway" in report()
+    assert f"is held back: {FORGOTTEN}; to deliver it anyway, run 'roleml deliver 2'" in report_at_hub(2)
+    assert "held back" not in report_at_hub(1)
     place.alice.deliver_run(2)
-    assert "held back" not in report()
+    assert "held back" not in report() + report_at_hub(2)
 
 
 @pytest.mark.parametrize("secure", [False, True])

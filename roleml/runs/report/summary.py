@@ -12,7 +12,7 @@ from roleml.library.recorder.record import NOT_WHOLE
 from roleml.library.rounds.metrics import MEAN_MODEL
 from roleml.runs.notes import STORED_LABELS, RunNotes
 from roleml.runs.pages.charts import lines, number, table, text
-from roleml.runs.place import HELD_BACK
+from roleml.runs.place import held_back_notice
 from roleml.runs.reading.reader import Run
 from roleml.runs.reading.result import RunResult
 from roleml.runs.reading.scores import Scores
@@ -66,8 +66,8 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
         parts.append(_alarm("The run failed", reason))
     elif state == "interrupted":
         parts.append(_alarm("The run was interrupted", reason))
-    if run.description and HELD_BACK in run.description.details:
-        parts.append(_alarm("The sites did not get this model", str(run.description.details[HELD_BACK])))
+    if run.description and (notice := held_back_notice(run.description)):
+        parts.append(_alarm("The sites did not get this model", notice))
     if run.gaps:
         parts.append(_alarm("The record is incomplete", "\n".join(run.gaps)))
     notes = _with_data_warnings(run)
