@@ -168,6 +168,9 @@ def test_the_output_of_a_process_keeps_its_levels(machine: Machine, caplog: pyte
         "    with a second line": "ERROR",
         "warning, not sent: a rare class": "WARNING",
         "Traceback (most recent call last):": "ERROR",
+        '  File "model.py", line 3, in fit': "ERROR",
+        "MemoryError: the cause": "ERROR",
+        "a later line": "INFO",
     }
     machine.started[0].print("\n".join(levels).encode())
     assert [each.levelname for each in caplog.records] == list(levels.values())
