@@ -14,8 +14,10 @@ import pytest
 
 from roleml import federated
 from roleml.cli.main import main
+from roleml.hub.at_site.calibrating import Calibrating
 from roleml.hub.common.messages import Assignment
 from roleml.hub.site_rules.data_problems import LostReadings, data_problems_for_hub, keep_lost_readings
+from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.data import read
 from roleml.library.data.series.lost_readings import columns_without_latest_readings
 from roleml.library.prediction.alarms import find_ended_alarms
@@ -25,6 +27,7 @@ from roleml.library.prediction.ended_alarms import (
     recently_ended_alarms,
     write_ended_alarms,
 )
+from roleml.runs.folder import CALIBRATION
 from roleml.runs.newest_model import newest_model_in
 from tests.broker.fixtures import vhost_on
 from tests.hub.world import world_on, write
@@ -84,6 +87,33 @@ def test_an_ended_alarm_is_passed_on_for_a_week_unless_it_returns(tmp_path: Path
     assert recently_ended_alarms(tmp_path) == [alarm]
     (tmp_path / ENDED_ALARMS).write_text('{"format": 1, "alarms": [{"ti')
     assert recently_ended_alarms(tmp_path) == []
+
+
+@pytest.mark.parametrize("has_measured", [True, False])
+def test_a_process_that_dies_while_it_compares_alarms_does_not_block_the_model(
+    tmp_path: Path, monkeypatch: Any, caplog: Any, has_measured: bool
+) -> None:
+    def killed(_module: str, _job: Any, folder: Path, _login_files: Any) -> tuple[bool, str]:
+        if has_measured:
+            (folder / CALIBRATION).write_text("measured")
+        return False, "its process exited with code -9"
+
+    monkeypatch.setattr("roleml.hub.at_site.calibrating.run_without_broker", killed)
+    draft, in_use = tmp_path / "draft", tmp_path / "in-use"
+    draft.mkdir()
+    in_use.mkdir()
+    alarm = EndedAlarm(None, time.time(), 200, 20)
+    write_ended_alarms(in_use, [alarm])
+    calibrating = Calibrating(tmp_path, [], in_use)
+    calibrating.start(draft, Assignment(2, "alice", "none"), DeviceSettings(name="pi"), None)
+    if has_measured:
+        calibrating.store(draft, "the model")
+        assert ((draft / CALIBRATION).read_text(), recently_ended_alarms(draft)) == ("measured", [alarm])
+        assert "the model may end present alarms" in caplog.text
+    else:
+        with pytest.raises(ValueError, match="cannot be measured"):
+            calibrating.store(draft, "the model")
+    assert "code -9" in caplog.text
 
 
 def in_fahrenheit(log: pd.DataFrame, rows: Any) -> pd.DataFrame:

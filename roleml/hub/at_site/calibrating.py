@@ -97,7 +97,10 @@ class Calibrating:
                 module = "roleml.hub.at_site.calibration_process"
                 has_worked, output = run_without_broker(module, job, folder, self._login_files)
                 if not has_worked:
-                    raise ValueError(output)
+                    if not (folder / CALIBRATION).exists():
+                        raise ValueError(output)
+                    text = f"the alarms of run {run.number} of {run.owner} cannot be compared: {output}"
+                    logger.warning("%s", printable(text, indent="  "))
                 written = [name for name in (CALIBRATION, ENDED_ALARMS) if (folder / name).exists()]
                 texts = {name: read_beginning(folder / name, _MOST_BYTES) for name in written}
             self.result.set_result(texts)
