@@ -222,9 +222,10 @@ class MLPClassifierModel:
         """Train on one batch, and return the sum of its losses."""
         loss, gradients = self.__loss_and_gradients(x, y)
         params = list(self._parameters().values())
+        has_new_weights = self._velocities is None
         self._velocities = descend(params, gradients, self._velocities, lr, self.__network.momentum)
         # A step whose squares are finite is too small to make a finite weight infinite.
-        if not has_finite_norm(gradients.flat):
+        if has_new_weights or not has_finite_norm(gradients.flat):
             self.__require_finite_weights()
         return loss
 

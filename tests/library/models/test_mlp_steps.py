@@ -196,6 +196,9 @@ def test_an_infinite_weight_is_an_error_although_the_gradients_are_finite() -> N
     model.set_params(params)
     with pytest.raises(ValueError, match="the weights are no longer finite"):
         model.train(batches())
+    model.set_params(params)
+    with pytest.raises(ValueError, match="the weights are no longer finite"):
+        model._step(*batches()[0], LR)  # as the own loop of a subclass does
 
 
 def test_numbers_whose_squares_overflow_are_still_finite() -> None:
