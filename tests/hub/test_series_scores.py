@@ -72,13 +72,18 @@ def summary_of(night: Any) -> str:
     return as_table(summary_lines(night.run))
 
 
-def flags_by_mark(night: Any, table: pd.DataFrame) -> dict[int, np.ndarray]:
-    """Return the flags of a pump's test rows for each mark, from plain windows and the model's outputs."""
+def scores_of_later_rows(night: Any, table: pd.DataFrame) -> np.ndarray:
+    """Return the scores of a pump's validation and test rows, from plain windows and the model's outputs."""
     model = federated.load(night.run.folder, reference=table).model
     values = table[["flow", "heat"]]
     scaled = ((values - values[:VALIDATION].mean()) / values[:VALIDATION].std(ddof=0)).to_numpy()
     windows = np.array([scaled[row - 4 : row + 1] for row in range(VALIDATION, ROWS)], np.float32)
-    scores = np.square(model.scores(windows).reshape(windows.shape) - windows).mean(axis=(1, 2))
+    return np.square(model.scores(windows).reshape(windows.shape) - windows).mean(axis=(1, 2))
+
+
+def flags_by_mark(night: Any, table: pd.DataFrame) -> dict[int, np.ndarray]:
+    """Return the flags of a pump's test rows for each mark."""
+    scores = scores_of_later_rows(night, table)
     flags = scores[TEST - VALIDATION :] > np.quantile(scores[: TEST - VALIDATION], 0.99)
     return {mark: flags[table["fault"][TEST:].to_numpy() == mark] for mark in (0, 1)}
 
@@ -157,6 +162,20 @@ def test_each_calibrated_series_of_a_site_flags_at_its_own_threshold(sites_with:
     for mark, group in enumerate(["normal", "marked"]):
         share = np.mean([flags[mark] for flags in by_machine])
         assert night.run.returned[f"clients.test_flagged.{group}"] == pytest.approx(share)
+
+
+@pytest.mark.parametrize("marks", [[], [0, 1, 0]], ids=["none", "too few"])
+def test_a_site_without_marked_test_rows_leaves_the_auc_to_the_others(sites_with: Any, marks: list) -> None:
+    south = pump(1).assign(fault=[0] * TEST + [None] * (ROWS - TEST - len(marks)) + marks)
+    night = sites_with({**PUMPS, "south": south}, is_secure=True).run(DETECTION, {"min_count": 5})
+    north = PUMPS["north"]
+    scores = scores_of_later_rows(night, north)[TEST - VALIDATION :]
+    is_fault = north["fault"][TEST:].to_numpy() == 1
+    auc = (scores[is_fault, None] > scores[~is_fault]).mean()
+    assert night.run.returned["clients.test_auc"] == pytest.approx(auc, abs=0.005)
+    assert night.run.returned["clients.test_loss.count"] == 2
+    fields = [answer["receipt"].fields for answer in answers_to_test(night)]
+    assert fields[0] == fields[1], "the names of the terms tell nothing about a site's marks"
 
 
 def test_no_count_of_flags_leaves_without_a_secure_sum(sites_with: Any) -> None:

@@ -71,6 +71,7 @@ def client_terms(
             terms[_MEAN + name] = np.array([count * value, count], float)
         else:  # a sum cannot carry NaN, so the missing samples stand for it
             terms[_MEAN + name] = np.zeros(2)
+    test.tally.count_no_marks()
     terms |= test.tally.to_terms(with_pixels=with_pixels)
 
     is_regression = not set(scores).isdisjoint(OF_NUMBERS)

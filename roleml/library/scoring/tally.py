@@ -126,6 +126,16 @@ class Tally:
         sums = np.sum([np.ones_like(errors), abs(errors), errors**2], axis=1)
         self.add_own({"baseline": as_table_rows(sums)})
 
+    def count_no_marks(self) -> None:
+        """Add the AUC's tables with zeros, if no sample of a reconstruction has had a mark.
+
+        A sum has only the terms that all clients have, so this client would cost the others their AUC.
+        """
+        if "auc" in self._names and not self._tables["classes"]:
+            self._tables["classes"][2,] = 0
+            self._tables["pairs"][0, 0] = 0
+            self._tables["ranks"][0, 0, 0] = 0
+
     def to_message(self, *, with_pixels: bool = False) -> dict[str, Array]:
         """Return the counts that a client sends."""
         filled = {name: self._tables[name] for name in _KEYS if self._tables[name]}

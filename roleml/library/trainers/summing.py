@@ -55,6 +55,8 @@ class SummingTrainer(BaseModelMaintainer, Summand):
             if samples:
                 tally = Tally(args.get("scores", ()))
                 tally.add(answer.get("tally", {}))
+                if answer.get("part") != "validation":  # no client counts the marks of that split
+                    tally.count_no_marks()
                 terms = metric_terms(samples, metrics) | tally.to_terms()
                 terms |= outlier_terms(answer.get("outliers", {}))
                 terms |= answer.get("paired", {})
