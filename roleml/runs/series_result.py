@@ -66,7 +66,7 @@ class SeriesResult:
         Only a simulation knows the clients' `lags`. It also passes the scores of the `last_value`, which
         sites have in their result.
         """
-        if self._beats(last_value):
+        if self._beats(last_value or self._stored_last_value):
             values = "the last season (each client has chosen its length)"
             if lags:
                 lengths = " to ".join(f"{lag:,}" for lag in sorted({min(lags), max(lags)}))
@@ -87,8 +87,7 @@ class SeriesResult:
         self, last_value: Mapping[str, float] | None = None, *, is_cut_into_clients: bool = False
     ) -> Iterator[Caveat]:
         """Yield a caveat if a forecast is clearly worse than the seasonal baseline, or flags far too much."""
-        name = "mae" if "mae" in self.tested.numbers else "rmse"
-        if self._beats(last_value) and caveats_against_baseline(self.tested, {name: self.seasonal[name]}, 0):
+        if self._is_clearly_worse(last_value or self._stored_last_value):
             if is_cut_into_clients:
                 yield Caveat(CaveatKind.WORSE_THAN_SEASONAL_DIVIDED)
             else:
@@ -100,12 +99,26 @@ class SeriesResult:
         if share > min(_ALARM_FACTOR * nominal, nominal + _ALARM_MARGIN) + _ROUNDING:
             yield Caveat(CaveatKind.MANY_FALSE_ALARMS)
 
-    def _beats(self, last_value: Mapping[str, float] | None) -> bool:
+    @property
+    def _stored_last_value(self) -> dict[str, float]:
+        return {
+            name: each.baseline for name, each in self.tested.numbers.items() if each.baseline is not None
+        }
+
+    def _beats(self, last_value: Mapping[str, float]) -> bool:
         """Return True if the seasonal baseline has a lower error than repeating the last value."""
-        last_value = last_value or self.tested.last_value_scores()
-        if "mae" not in last_value or not self.seasonal.keys() >= {"mae", "rmse"}:
+        name = "mae" if "mae" in last_value else "rmse"
+        if name not in last_value or not self.seasonal.keys() >= {"mae", "rmse"}:
             return False
-        return self.seasonal["mae"] < (1 - _ROUNDING) * last_value["mae"]
+        return self.seasonal[name] < (1 - _ROUNDING) * last_value[name]
+
+    def _is_clearly_worse(self, last_value: Mapping[str, float]) -> bool:
+        """Return True if the seasonal baseline beats the last value, and clearly beats the model."""
+        name = "mae" if "mae" in self.tested.numbers else "rmse"
+        if name not in last_value or not self._beats(last_value):
+            return False
+        error = max(self.seasonal[name], _ROUNDING * last_value[name])  # a baseline of 0 would get no caveat
+        return bool(caveats_against_baseline(self.tested, {name: error}, 0))
 
 
 def _format_share(share: float) -> str:

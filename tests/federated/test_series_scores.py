@@ -150,6 +150,8 @@ def test_at_most_a_thousand_windows_choose_the_lag() -> None:
         ({"test_mae": 2.5}, [CaveatKind.WORSE_THAN_SEASONAL]),
         ({"test_mae": 2.5, "test_mae.ci_low": 1.9, "test_mae.ci_high": 3.1}, []),
         ({"test_mae": 2.5, "test_mae.baseline": 2.0}, []),
+        ({"test_mae.seasonal": 0.0}, [CaveatKind.WORSE_THAN_SEASONAL]),
+        ({"test_mae": 1e-7, "test_mae.seasonal": 0.0}, []),
         ({"test_flagged.normal": 0.05, "test_flagged.marked": 1.0, "test_flagged.nominal": 0.01}, []),
         ({"test_flagged.normal": 0.06, "test_flagged.nominal": 0.01}, [CaveatKind.MANY_FALSE_ALARMS]),
         ({"test_flagged.all": 0.25, "test_flagged.nominal": 0.1}, []),
@@ -160,6 +162,13 @@ def test_at_most_a_thousand_windows_choose_the_lag() -> None:
 def test_only_a_clear_difference_has_a_caveat(changes: dict[str, float], kinds: list[CaveatKind]) -> None:
     result = {"test_mae": 1.0, "test_mae.baseline": 9.0, "test_mae.seasonal": 2.0, "test_rmse.seasonal": 3.0}
     assert [caveat.kind for caveat in SeriesResult.of(result | changes).caveats()] == kinds
+
+
+def test_sites_that_count_only_the_rmse_are_compared_by_it() -> None:
+    scores = {"rmse": 5.0, "rmse.baseline": 9.0, "mae.seasonal": 2.0, "rmse.seasonal": 3.0}
+    series = SeriesResult.of({f"clients.test_{name}": value for name, value in scores.items()})
+    assert [label for label, _ in series.lines()] == ["baseline"]
+    assert [caveat.kind for caveat in series.caveats()] == [CaveatKind.WORSE_THAN_SEASONAL]
 
 
 def test_false_alarms_are_those_of_predict() -> None:
@@ -186,6 +195,19 @@ def test_each_calibrated_series_flags_at_its_own_threshold(clients: int) -> None
     table = pumps(size=100, drift=0)
     run = federated.train("mlp", table, series="site", calibrate="series", clients=clients, **DETECTION)
     assert_shares(run, flagged_test_rows(run, table))
+    assert "by always predicting the mean of each series" in str(run)
+
+
+def test_an_evaluation_has_the_auc_although_a_client_has_no_marks() -> None:
+    table = pumps()
+    run = federated.train("mlp", table, by="site", **DETECTION)
+    is_south = table["site"] == "south"
+    table["fault"] = table["fault"].mask(is_south)
+    both, north = (
+        federated.evaluate(run, rows, anomalies="fault", quiet=True) for rows in (table, table[~is_south])
+    )
+    assert both.result["test_auc"] == north.result["test_auc"] > 0.5
+    assert "auc" not in both.result["by_client"]["south"]
 
 
 def test_samples_without_a_mark_are_counted_apart() -> None:

@@ -78,11 +78,12 @@ def _baseline_of_series(data: SeriesData, part: str) -> Baseline | None:
     if data.options.normalize is False or any(column.kind != "number" for column in data.schema.inputs):
         return None  # only standardised numbers have the mean 0
     inputs = map(data.silenced().share(part).take_inputs, in_blocks)
+    mean = "the client's mean" if data.calibrated_series is None else "the mean of each series"
     if data.marks is None:
-        return Baseline("the client's mean", error_scores(x.reshape(-1, 1) for x in inputs))
+        return Baseline(mean, error_scores(x.reshape(-1, 1) for x in inputs))
     scores = np.concatenate([np.square(x).reshape(len(x), -1).mean(axis=1) for x in inputs])
     auc = area_under_curve(scores, data.marks[indices])
-    return None if auc is None else Baseline("the client's mean", {"auc": auc})
+    return None if auc is None else Baseline(mean, {"auc": auc})
 
 
 def _baseline_of_images(data: Data, part: str, one_hot_axis: int | None) -> Baseline | None:
