@@ -1,4 +1,5 @@
 // Follows a log, and predicts with a file from `roleml export`: node app.js MODEL.onnx LOG.csv
+import assert from "node:assert";
 import { createReadStream, existsSync, readFileSync, statSync } from "node:fs";
 import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -20,20 +21,19 @@ for (; ; await sleep(500)) {
   }
   const [names] = await read({ end: 9999 });
   const lines = (await read({ start: Math.max(statSync(log).size - 200_000, 0) })).slice(1, -1); // only whole ones
-  const time = names.indexOf(contract.time_column);
-  const toRow = (cells) => ({ cells, step: Math.floor(Date.parse(`${cells[time]}Z`) / 1000 / contract.step) });
-  const rows = lines.map(toRow).filter(({ cells, step }) => cells.length === names.length && step);
+  const cell = (row, name) => row[names.indexOf(name)] ?? assert.fail(`${log} has no column ${name}`);
+  const toRow = (cells) => ({ cells, step: Math.floor(Date.parse(`${cell(cells, contract.time_column)}Z`) / 1000 / contract.step) });
+  const rows = lines.filter((cells) => cells.length === names.length).map(toRow).filter(({ step }) => step);
   const begin = rows.findLast((row, at) => !at || Math.abs(row.step - rows[at - 1].step) > contract.gap_steps);
   if (!begin || rows.at(-1).step - begin.step + 1 < contract.window) continue; // after a gap, wait for a whole window
   const steps = Array.from({ length: contract.window }, (_, age) => rows.at(-1).step - age).reverse();
   const groups = steps.map((step) => rows.filter((row) => row.step === step).map((row) => row.cells));
   const inputs = contract.inputs.map(({ name, valid: [low, high] = [], missing = [] }) => {
     const isValid = (value) => value >= (low ?? -Infinity) && value <= (high ?? Infinity) && !missing.includes(value);
-    const means = groups.map((group) => mean(group.map((row) => parseFloat(row[names.indexOf(name)])).filter(isValid)));
+    const means = groups.map((group) => mean(group.map((row) => parseFloat(cell(row, name))).filter(isValid)));
     return [name, new Tensor("float64", means, [1, contract.window])];
   });
   const outputs = Object.values(await session.run(Object.fromEntries(inputs))).map(({ data }) => data.join(" "));
   const answer = [new Date(steps.at(-1) * contract.step * 1000).toISOString(), contract.run, ...outputs].join(",");
-  if (answer !== printed) console.log(answer);
-  printed = answer;
+  if (answer !== printed) console.log((printed = answer));
 }

@@ -84,6 +84,15 @@ def test_the_application_follows_the_log_and_notices_a_new_model(tmp_path: Path,
         assert_answers_as_predict(app, second)
 
 
+def test_the_application_names_a_column_that_the_log_lacks(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    LOG.write_text("time,temp,vibration,state\n" + lines_at(range(600)))
+    train_and_export(seed=0)
+    LOG.write_text(LOG.read_text().replace("vibration", "shaking"))
+    with NodeProgram(EXAMPLE / "app.js", "wear.onnx", str(LOG), example=EXAMPLE) as app:
+        assert app.line_with("readings.csv has no column vibration")
+
+
 def test_the_application_has_under_forty_lines() -> None:
     assert len((EXAMPLE / "app.js").read_text(encoding="utf-8").splitlines()) < 40
 
