@@ -87,7 +87,7 @@ def _names(values: list[Any]) -> str:
 
 def _input_facts(column: Mapping[str, Any]) -> Iterator[str]:
     if "aliases" in column:
-        yield f"also called {_names(column['aliases'])}"
+        yield f"renamed from {_names(column['aliases'])}"
     if "categories" in column:
         yield f"the categories are {_names(column['categories'])}"
     if column["kind"] == "date":
@@ -129,8 +129,8 @@ def _duties(contract: Mapping[str, Any]) -> Iterator[str]:
     yield f"passes {rows} of one series{series}, the oldest{order} first"
     if "resample" in contract:
         yield (
-            f"resamples to steps of {contract['resample']}: the mean of the valid numbers, and the last "
-            "category. An empty step is missing"
+            f"resamples to steps of {contract['resample']}: the mean of the numbers that are valid and not "
+            "missing, and the last category. An empty step is missing"
         )
     elif "step" in contract:
         yield f"keeps the training's step between rows, which is {contract['step']:g} (seconds, for dates)"

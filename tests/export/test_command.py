@@ -24,9 +24,9 @@ from torch import nn
 from roleml import federated
 from roleml.cli.main import main
 from roleml.library.export import onnx_file
-from roleml.library.export.runtime import import_runtime
+from roleml.library.export.runtime import import_runtime, run_batches
 from roleml.library.prediction.predictor import Predictor
-from tests.export.caller import assert_file_predicts_alike, contract_in
+from tests.export.caller import assert_file_predicts_alike, contract_in, run_file
 from tests.programs import ROOT
 
 SHORT = {"clients": 2, "rounds": 1, "quiet": True}
@@ -69,7 +69,7 @@ def test_the_command_prints_the_contract_that_the_file_has(capsys: pytest.Captur
         "wrote    model.onnx",
         f"run      {run_id}; checksum {checksum[:16]}",
         "input    temp: double[batch, 4]; valid from 0; missing if -999",
-        "input    prediction: double[batch, 4]; also called Load %; a fraction, so 0.5 for 50%; "
+        "input    prediction: double[batch, 4]; renamed from Load %; a fraction, so 0.5 for 50%; "
         "missing if -999",
         "input    mode: string[batch, 4]; the categories are eco, max",
         "output   prediction_: string[batch]; one of fine, worn",
@@ -77,8 +77,8 @@ def test_the_command_prints_the_contract_that_the_file_has(capsys: pytest.Captur
         "caller   parses the text, and passes NaN for a missing number and '' for a missing category",
         "caller   skips torn lines, and a last line without a line end",
         "caller   passes 4 steps of one series (pump), the oldest by 'time' first",
-        "caller   resamples to steps of 2min: the mean of the valid numbers, and the last category. An empty "
-        "step is missing",
+        "caller   resamples to steps of 2min: the mean of the numbers that are valid and not missing, and "
+        "the last category. An empty step is missing",
         "caller   begins a new window if two readings are more than 6 steps apart",
         "note     a window that begins with a missing value may differ from predict, which sees earlier rows",
     ]
@@ -105,13 +105,21 @@ def test_a_delivered_model_is_exported_without_torch_and_scikit_learn() -> None:
 
 
 def test_the_runtime_is_imported_with_its_telemetry_off(tmp_path: Path, monkeypatch) -> None:
-    Path("onnxruntime.py").write_text("import os\nsetting = os.environ.get('ORT_DISABLE_TELEMETRY')")
+    code = "import os\nsetting = os.environ.get('ORT_DISABLE_TELEMETRY')\ndisable_telemetry_events = list"
+    Path("onnxruntime.py").write_text(code)
     with monkeypatch.context() as patch:
         patch.syspath_prepend(tmp_path)
         patch.delitem(sys.modules, "onnxruntime")
         patch.delenv("ORT_DISABLE_TELEMETRY")
         assert import_runtime().setting == "1"
     Path("onnxruntime.py").unlink()  # else the folder's fixture would forget the real module
+
+
+def test_the_telemetry_of_a_runtime_that_is_already_imported_is_turned_off(monkeypatch) -> None:
+    calls = []
+    monkeypatch.setattr("onnxruntime.disable_telemetry_events", lambda: calls.append("off"))
+    import_runtime()
+    assert calls == ["off"]
 
 
 def test_a_model_that_arrives_during_an_export_is_exported_too(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,6 +176,28 @@ def test_a_client_exports_its_local_model() -> None:
     assert_file_predicts_alike(FILE, run.for_client("p1"), table)
     with pytest.raises(AssertionError, match="Not equal to tolerance"):
         assert_file_predicts_alike(FILE, run.for_client("p2"), table)
+
+
+@pytest.mark.parametrize("rename", [{"temp": "load", "load": "temp"}, {"temp": "load", "load": "power"}])
+def test_a_column_may_get_the_earlier_name_of_another(rename: dict[str, str]) -> None:
+    table = pumps()[["temp", "load"]].assign(wear=np.arange(120) / 7)
+    run = federated.train("mlp", table, target="wear", rename=rename, **SHORT)
+    run.export(FILE)
+    found = run_file(FILE, table.rename(columns=rename), np.arange(120))
+    np.testing.assert_allclose(found["prediction"], run.predict(table), atol=1e-4)
+
+
+@pytest.mark.parametrize(
+    ("cells", "numbers"),
+    [(["51%", "20%", "7%"], [0.51, 0.2, 0.07]), (["1,5", "2,25", "0,5"], [1.5, 2.25, 0.5])],
+)
+def test_rename_replaces_numbers_in_any_notation(cells: list[str], numbers: list[float]) -> None:
+    table = pumps()[["temp"]].assign(load=np.resize(cells, 120))
+    run = federated.train("mlp", table, target="temp", rename={"load": {cells[0]: cells[1]}}, **SHORT)
+    run.export(FILE)
+    ((found,),) = run_batches(FILE.read_bytes(), [{"load": np.array(numbers)}])
+    np.testing.assert_allclose(found, run.predict(table)[:3], atol=1e-4)
+    assert found[0] == pytest.approx(found[1])
 
 
 def read_log(path: str) -> pd.DataFrame:

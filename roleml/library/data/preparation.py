@@ -173,12 +173,14 @@ class Preparation:
         )
         return replace(options, group=None, time_column=None, reader=None, anomalies=None, latest=None)
 
-    def without_units(self) -> Preparation:
-        """Return a preparation for numbers that are already parsed, such as 0.5 for the training's 50%."""
+    def for_parsed_columns(self) -> Preparation:
+        """Return a preparation for columns with their names after `rename`, and with 0.5 in place of 50%."""
         styles = {name: dict(style) for name, style in self.styles.items()}
         for style in styles.values():
             style.pop("unit", None)
-        return replace(self, styles=styles)
+        renames = (self.options.rename or {}).items()
+        new_values = {name: new for name, new in renames if isinstance(new, Mapping)}
+        return replace(self, styles=styles, options=replace(self.options, rename=new_values or None))
 
     def series_reading(self, samples: Any) -> tuple[Any, DataOptions]:
         """Return new rows for a model of windows or of reconstruction, and the options that read them.

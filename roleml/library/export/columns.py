@@ -39,6 +39,8 @@ class Column:
     markers: list[float] = field(default_factory=list)
     #: the new value for each number that `rename` changes
     replacements: dict[float, float] = field(default_factory=dict)
+    #: the text for each of the `replacements`, since `predict` compares texts such as `51%`
+    spellings: dict[float, str] = field(default_factory=dict)
     #: the number for each word that `rename` changes, which only the caller can apply
     words: dict[str, float] = field(default_factory=dict)
     unit: str = ""
@@ -123,6 +125,7 @@ def _numeric_column(
         numbers += [parse_date(marker).get(order) for marker in markers]
 
     replacements: dict[float, float] = {}
+    spellings: dict[float, str] = {}
     words: dict[str, float] = {}
     for old, new in renamed.items():
         old_number = parse_number(old)[0].get(decimal)
@@ -132,6 +135,7 @@ def _numeric_column(
             raise _rename_error(column, "it can only replace categories and numbers")
         if old_number is not None:
             replacements[old_number] = new_number
+            spellings[old_number] = old
         elif not is_missing:
             words[old] = new_number
     if replacements and preparation.schema.resample:
@@ -148,6 +152,7 @@ def _numeric_column(
         high=high,
         markers=finite,
         replacements=replacements,
+        spellings=spellings,
         words=words,
         unit=style.get("unit", ""),
     )

@@ -37,7 +37,7 @@ class InventedRows:
         for at, (column, values) in enumerate(zip(self._columns, self._values, strict=True)):
             cells = map(_format_date, values) if column.input.kind == "date" else values.tolist()
             for row, cell in enumerate(cells):
-                matrix[row, at] = cell
+                matrix[row, at] = column.spellings.get(cell, cell) if column.spellings else cell
         return matrix
 
     def as_inputs(self) -> dict[str, Array]:

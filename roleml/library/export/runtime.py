@@ -16,6 +16,7 @@ def import_runtime() -> Any:
     os.environ.setdefault("ORT_DISABLE_TELEMETRY", "1")
     import onnxruntime
 
+    onnxruntime.disable_telemetry_events()  # for an earlier import, and for older builds on Windows
     return onnxruntime
 
 

@@ -291,7 +291,7 @@ class Predictor:
             raise ValueError("'series' is for a model that was trained with 'calibrate: series'; remove it")
         schema = preparation.schema
         predictor = copy.copy(self)
-        predictor.preparation = preparation.without_units()
+        predictor.preparation = preparation.for_parsed_columns()
         if schema.reconstructs:
             calibration = choose_calibration(self.calibrations, series)
             schema = calibration.applied_to(schema)
