@@ -198,7 +198,7 @@ _TEXTS = {
     CaveatKind.RARE_ROWS_MAY_BE_MISSING: (
         "the model may have been trained without the rows of a rare class, and may be biased: the privacy "
         "rule 'min_count' of {sites} leaves out any class that has very few rows at a site, and sites do not "
-        "reveal whether they dropped any. The scores may also lack such rows"
+        "reveal whether they dropped any. Likewise, the scores may lack rows of rare classes"
     ),
     CaveatKind.WORSE_THAN_BASELINE: (
         "the model scores clearly worse than a trivial baseline, such as a constant prediction. Unless it "
