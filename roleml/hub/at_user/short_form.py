@@ -232,7 +232,10 @@ def _find_format(plan: Plan, sample: Any) -> tuple[SampleFormat, Data | None]:
             raise NoSampleError(f"{error}. If only the sites have the data, {OWN_SCHEMA}") from error
         stored = format_of_stored_model(plan)
         if stored is None:
-            text = f"had another loss or other options for its data; repeat them, or {SAMPLE_ADVICE}"
+            text = (
+                "had another loss or other options for its data, such as other 'columns'; repeat them, train "
+                f"once without 'start_from', or {SAMPLE_ADVICE}"
+            )
             raise option_error("start_from", text) from error
         return stored, None
     local = adapt_data_to_model(local)

@@ -197,7 +197,7 @@ def _shared_rules(devices: Sequence[DeviceView]) -> list[tuple[str, str]]:
 
 
 def _indent_facts(facts: Sequence[tuple[str, str]]) -> list[str]:
-    return [printable(f"    {label:<13}{text}") for label, text in facts]
+    return [printable(f"    {label:<12} {text}") for label, text in facts]
 
 
 def display_state(state: str) -> str:

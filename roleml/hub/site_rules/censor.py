@@ -28,6 +28,8 @@ from roleml.messaging.envelope import Answer, Envelope, Failure, Kind
 from roleml.shared.posix import has_posix
 
 HIDDEN = "…"
+#: The start of a line in the site's own log with an error that has left the site only in part.
+WITHHELD_ERROR = "not sent in full: "
 _REST_IN_LOG = " (the site's own log has the rest)"
 #: The modules whose messages may have cells, or numbers that describe single rows.
 _READING = re.compile(
@@ -212,7 +214,7 @@ class Censor:
         """Return the public form of an error, with its place in signed code. The owner's logs get all."""
         public = self.text(text)
         if public != text:
-            sys.stderr.write(f"not sent in full: {text}\n")  # a logger would send it
+            sys.stderr.write(f"{WITHHELD_ERROR}{text}\n")  # a logger would send it
         is_shortened = public != text and HIDDEN in public
         public += self._log_and_locate(traceback)
         if is_shortened:

@@ -167,6 +167,7 @@ def test_the_output_of_a_process_keeps_its_levels(machine: Machine, caplog: pyte
         "2027-01-03 02:00:01,000   ERROR | [roleml.role] it failed": "ERROR",
         "    with a second line": "ERROR",
         "warning, not sent: a rare class": "WARNING",
+        "not sent in full: trainer.train raised ValueError": "ERROR",
         "Traceback (most recent call last):": "ERROR",
         '  File "model.py", line 3, in fit': "ERROR",
         "MemoryError: the cause": "ERROR",
@@ -298,6 +299,14 @@ def test_a_machine_has_no_more_processes_than_its_file_allows(machine: Machine) 
     machine.end(-9)
     machine.after(1)
     assert [each.folder.name for each in machine.started] == ["one", "one"]
+
+
+def test_the_log_has_the_error_of_a_failed_part(machine: Machine, caplog: pytest.LogCaptureFixture) -> None:
+    machine.begin(ONE)
+    machine.started[0].report("failed", error="the run needs 69 MB of memory")
+    machine.end(1)
+    errors = [each.message for each in caplog.records if each.levelname == "ERROR"]
+    assert errors == ["run 1 has failed here: the run needs 69 MB of memory"]
 
 
 def test_a_process_that_cannot_start_fails_its_part(machine: Machine) -> None:
