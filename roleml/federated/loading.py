@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.short_form.earlier.stored_model import describe_configured_model
-from roleml.library.data.common.strings import some
+from roleml.library.data.common.strings import key_of, some
 from roleml.library.models.files import model_file
 from roleml.library.prediction.calibration import OWN, Calibration, read_calibrations
 from roleml.library.prediction.client_weights import clients_file, read_client_weights
@@ -99,6 +99,7 @@ def load(
         predictor = predictor_of(
             model_folder, description, model, model_args, device=device, client_weights=weights, **options
         )
+    _warn_of_unused_ranges(predictor, options.get("valid") or {})
     calibrates_series = value_at(description, "options", "calibrate") == "series"
     if reconstructs and (reference is None or calibrates_series):
         predictor.calibrations = calibrations_in(folder, None if client is None else str(client))
@@ -134,6 +135,18 @@ def origin_of(
         while block := weights.read(2**20):
             checksum.update(block)
     return {"run": name, "checksum": checksum.hexdigest(), "client": "" if client is None else str(client)}
+
+
+def _warn_of_unused_ranges(predictor: Predictor, ranges: Mapping[str, Any]) -> None:
+    """Warn of a mistyped column in `valid`, since these ranges replace all of the run's."""
+    if predictor.preparation is None:
+        return
+    schema = predictor.preparation.schema
+    known = set(map(key_of, [*schema.target, *(column.name for column in schema.inputs)]))
+    unused = [name for name in ranges if key_of(name) not in known]
+    if unused:
+        text = "'valid' replaces all of the run's ranges, but names %s, which the model does not use"
+        logger.warning(text, some(map(repr, unused)))
 
 
 def _check_threshold(threshold: object, *, reconstructs: bool) -> None:

@@ -174,3 +174,10 @@ def test_min_count_replaces_a_value_that_is_rare_within_its_series(tmp_path: Pat
 def test_a_calibration_that_cannot_work_is_rejected(options: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigError, match=f"calibrate.*{message}"):
         federated.train("mlp", log_of(LEVELS), **{**EACH, **options})
+
+
+def test_a_mistyped_range_for_new_rows_gets_a_warning(run: Any, caplog: pytest.LogCaptureFixture) -> None:
+    federated.load(run, valid={"Load": [0, 9000]})
+    assert not caplog.text
+    federated.load(run, valid={"lood": [0, 9000]})
+    assert "names 'lood', which the model does not use" in caplog.text

@@ -20,8 +20,9 @@ from roleml.shared.errors import option_error
 UNMARKED = -1
 _MARKS = {"true": 1, "yes": 1, "1": 1, "false": 0, "no": 0, "0": 0}
 SHARED_SCALES = (
-    "several series share their scales and their anomaly threshold, so a fault of a small machine may be "
-    "missed; write 'calibrate: series' to measure each one, or 'calibrate: client' if they are alike"
+    "several series share their scales and their anomaly threshold, so 'predict' may miss a fault of a small "
+    "machine, even if the test's scores are good; write 'calibrate: series' to measure each series, or "
+    "'calibrate: client' if they are alike"
 )
 
 
