@@ -35,6 +35,7 @@ from roleml.library.prediction.row_names import cells_by_row, numbers_of_good_ro
 from roleml.library.prediction.sample_order import follows_order_of_samples
 from roleml.library.prediction.series import NewSeries, choose_calibration
 from roleml.library.trees.forest import Forest
+from roleml.shared.errors import option_error
 from roleml.shared.extras import naming_extra
 
 logger = logging.getLogger("roleml.data")
@@ -288,7 +289,9 @@ class Predictor:
         if not has_scores(self._model):
             raise ValueError("the model's outputs are neither classes nor numbers; use 'predict'")
         if series is not None and preparation.options.calibrate != "series":
-            raise ValueError("'series' is for a model that was trained with 'calibrate: series'; remove it")
+            raise option_error(
+                "series", "is for a model that was trained with 'calibrate: series'; remove it"
+            )
         schema = preparation.schema
         predictor = copy.copy(self)
         predictor.preparation = preparation.for_parsed_columns()
