@@ -45,11 +45,11 @@ KNOWN_SCORES = {
     "5f2fac48": ("5f2fac4/runs/forecast-complete", "1.52"),
 }
 #: styles, scripts, a line that 8cd27e4 does not have, the version in the caveat on FedBN's two rounds, the
-#: default limit of an open run's final test (only shown for a larger fleet), and the names of further slow
-#: clients, which no release lists
+#: default limit of an open run's final test (only shown for a larger fleet), and what no release shows: the
+#: names of further slow clients, and the notice of a held-back model
 NOT_COMPARED = re.compile(
     r"<(style|script)\b.*?</\1>|took part</dt><dd>.*?</dd>|repeat the run with RoleML 1\.1\.0"
-    r"|\(sample_size 100\)|; similarly slow: [^<;]*",
+    r"|\(sample_size 100\)|; similarly slow: [^<;]*|<h2>The sites did not get this model</h2>.*?</div>",
     re.DOTALL,
 )
 #: the counts of secure sums that the reports of releases showed as scores
