@@ -127,6 +127,13 @@ def test_a_range_that_cannot_be_honoured_is_rejected(options, error):
         read(readings(shake=dict.fromkeys(range(200), "ERR")), **options)
 
 
+@pytest.mark.parametrize("options", [{"valid": {"spectrum": [0, 1]}}, {"types": {"spectrum": "number"}}])
+def test_a_column_of_arrays_is_not_read_as_single_numbers(options):
+    table = {"spectrum": np.random.default_rng(0).random((60, 3)).tolist(), "state": ["fine", "worn"] * 30}
+    with pytest.raises(ValueError, match="the column 'spectrum' has arrays, but the run expects a single"):
+        read(table, target="state", **options)
+
+
 def test_under_min_count_no_two_ranges_differ_by_a_few_rows(tmp_path):
     impose(Floors(active=True, min_count=5, least_rows=5, blur=5), tmp_path / "floors.json")
     values = np.random.default_rng(0).permutation([*range(22), 65535, np.nan])

@@ -207,9 +207,14 @@ class Table:
         for name in names:
             surveys = [each.surveys[name] for each in files if name in each.surveys]
             kind = kinds.get(name) or infer_column_type(surveys)
-            shapes = (shape for each in surveys for shape in each.shapes)
+            shapes = [shape for each in surveys for shape in each.shapes]
+            if kind == "number" and any(math.prod(shape) > 1 for shape in shapes):
+                raise ValueError(
+                    f"the column {name!r} has arrays, but the run expects a single number in each row; "
+                    "correct the data, or remove the column from 'valid' and 'types'"
+                )
             if kind == "vector":
-                shape = next(shapes)
+                shape = shapes[0]
             elif kind == "text":
                 shape = (2,)
             else:
