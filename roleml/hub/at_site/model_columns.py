@@ -102,8 +102,7 @@ def require_columns(new: Path, in_use: Path, run: Proposal, settings: DeviceSett
 
 def _permitted(names: list[str], path: Path, settings: DeviceSettings) -> list[str]:
     """Return the columns of a table that the site's rule `columns` does not hide from runs."""
-    for rule_path, rule in column_rules(settings):
-        if path.is_relative_to(rule_path):
-            unlisted = [] if rule.only is None else without_columns(names, rule.only + rule.group_only)
-            names = without_columns(names, rule.never + unlisted)
-    return names
+    from roleml.library.data.tables.permitted_columns import permitted_indices  # needs NumPy
+
+    rules = [vars(rule) for rule_path, rule in column_rules(settings) if path.is_relative_to(rule_path)]
+    return [names[at] for at in permitted_indices(names, rules, grouping=names)]

@@ -168,3 +168,19 @@ def test_the_result_tells_nothing_that_the_rules_of_a_site_hide(models, tmp_path
     probe = changed_copy(models / "rpm", tmp_path / "new", schema=schema, options={"header": 5})
     assert objection(probe, models / "heat", table) == ""
     assert "no column 'worn'" in objection(probe, models / "heat", table, min_count=5)
+
+
+def test_a_repetition_of_a_hidden_column_stays_hidden(models, tmp_path):
+    table = tmp_path / "own.csv"
+    TABLE[["heat", "rpm", "rpm", "state"]].to_csv(table, index=False)
+    probe = changed_copy(models / "heat", tmp_path / "new", schema={"inputs": [{"name": "rpm 3"}]})
+    assert objection(probe, models / "heat", table) == ""
+    rules = {"readings": Columns(never=["rpm"])}
+    assert "no column 'rpm 3'" in objection(probe, models / "heat", table, columns=rules)
+
+
+def test_a_column_that_may_only_group_counts_as_present(models, tmp_path):
+    table = tmp_path / "own.csv"
+    TABLE.to_csv(table, index=False)
+    rules = {"readings": Columns(only=["heat", "state"], group_only=["rpm"])}
+    assert objection(models / "rpm", models / "heat", table, columns=rules) == ""

@@ -42,7 +42,7 @@ def permitted_grid(piece: Piece, options: ReadOptions, tail: Tail | None = None)
         grouping = columns_named(vars(options), "grouping")
         for name in grouping:
             _require_only_grouping(name, options, rules)
-        grid = _select_columns(grid, _permitted_indices(grid.names, rules, grouping))
+        grid = _select_columns(grid, permitted_indices(grid.names, rules, grouping))
     if site.active or (options.header, options.delimiter, options.encoding) == (None, None, None):
         headings.update(grid.names)
     return grid
@@ -63,7 +63,7 @@ def _require_only_grouping(group: str, options: ReadOptions, rules: Sequence[Map
         )
 
 
-def _permitted_indices(
+def permitted_indices(
     names: Sequence[str], rules: Sequence[Mapping[str, Any]], grouping: Sequence[str]
 ) -> list[int]:
     """Return the indices of the column `names` that all rules allow.
