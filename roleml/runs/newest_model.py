@@ -42,12 +42,17 @@ def newest_model_in(folder: Path) -> Path:
     return folder / name
 
 
+def model_name_folders(delivered: Path) -> list[Path]:
+    """Return each folder `USER/NAME` below a site's `DELIVERED` that has a model in use."""
+    return sorted(file.parent for file in delivered.glob(f"*/*/{NEWEST}"))
+
+
 def check_delivered_path(path: Path) -> None:
     """Raise CommandError with a site's delivered models, if a path among them is mistyped or too short."""
     root = next((each for each in (path, *path.parents) if each.name == DELIVERED), None)
     if root is None:
         return
-    models = sorted(file.parent for file in root.glob(f"*/*/{NEWEST}"))
+    models = model_name_folders(root)
     is_too_short = path == root or any(model.parent == path for model in models)
     if models and (is_too_short or not path.exists()):
         names = some_of(list(map(str, models)), _MOST_NAMED_MODELS)

@@ -30,6 +30,7 @@ from roleml.runs.newest_model import (
     MODEL_FOLDER,
     NEWEST,
     TRUSTED_CODE,
+    model_name_folders,
     newest_model_in,
     set_newest_model,
 )
@@ -92,11 +93,10 @@ class DeliveredModels:
         """Return the key of the model that predicts under an offer's submitter and name, or an empty text."""
         return key_in_use_in(self.folder_of(offer).parent)
 
-    def calibrated_predecessor(self, offer: Offer) -> Path | None:
-        """Return the folder of the model in use that an offer would replace, if it has a threshold."""
+    def predecessor(self, offer: Offer) -> Path | None:
+        """Return the folder of the model in use that an offer would replace, if there is one."""
         key = self.key_in_use(offer)
-        folder = self.folder_of(offer).parent / key
-        return folder if key not in ("", offer.key) and (folder / CALIBRATION).exists() else None
+        return None if key in ("", offer.key) else self.folder_of(offer).with_name(key)
 
     def is_stored(self, offer: Offer) -> bool:
         """Return True if the site has accepted this very offer. `roleml deliver` makes a new one.
@@ -117,16 +117,16 @@ class DeliveredModels:
 
     def warn_about_damage(self) -> None:
         """Check each model in use. That needs no hub, and also covers models that it no longer offers."""
-        for file in sorted((self._site_folder / DELIVERED).glob(f"*/*/{NEWEST}")):
+        for folder in model_name_folders(self._site_folder / DELIVERED):
             try:
-                stored = _read_origin(newest_model_in(file.parent))
+                stored = _read_origin(newest_model_in(folder))
                 damaged = [_ORIGIN] if stored is None else self.damaged_files(stored)
             except (OSError, CommandError) as error:
-                logger.warning("the model in %s cannot be checked: %s", file.parent, error)
+                logger.warning("the model in %s cannot be checked: %s", folder, error)
                 continue
             if damaged:
                 text = "the model in %s is damaged (%s); the site fetches it again if the hub still offers it"
-                logger.warning(text, file.parent, ", ".join(damaged))
+                logger.warning(text, folder, ", ".join(damaged))
 
     def reuse_stored_files(self, offer: Offer) -> None:
         """Copy the intact files of a stored model into its draft, so that they need no download."""

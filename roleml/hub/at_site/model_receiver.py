@@ -219,7 +219,9 @@ class ModelReceiver:
         """Start or finish the measurement for a model that flags anomalies. Return True once it has ended."""
         draft = self._models.draft_of(incoming.offer, PREDICTOR).parent
         if incoming.calibrating is None:
-            in_use = self._models.calibrated_predecessor(incoming.offer)
+            in_use = self._models.predecessor(incoming.offer)
+            if in_use is not None and not (in_use / CALIBRATION).exists():  # it has no alarms to compare
+                in_use = None
             if in_use is None and (draft / CALIBRATION).exists():
                 return True
             incoming.calibrating = Calibrating(self._record.folder, self._login_files, in_use)
@@ -235,11 +237,11 @@ class ModelReceiver:
         self, offer: Offer, submission: Submission, run: Assignment, settings: DeviceSettings
     ) -> None:
         """Raise ValueError if the site can predict with its model in use, but not with a downloaded one."""
-        key = self._models.key_in_use(offer)
-        if key not in ("", offer.key):
+        in_use = self._models.predecessor(offer)
+        if in_use is not None:
             draft = self._models.draft_of(offer, PREDICTOR).parent
             proposal = proposal_of(settings, run, submission.without_comparison())
-            require_columns(draft, self._models.folder_of(offer).with_name(key), proposal, settings)
+            require_columns(draft, in_use, proposal, settings)
 
     def _verdict(self, incoming: _Incoming, settings: DeviceSettings) -> str | None:
         """Return the reason for a refusal, an empty text for an accepted model, or None until approval."""

@@ -12,7 +12,7 @@ from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import ALARMS_ENDED, READINGS_LOST, Assignment, DataProblem, from_mapping
 from roleml.hub.common.untrusted_files import read_beginning
 from roleml.library.prediction.ended_alarms import recently_ended_alarms
-from roleml.runs.newest_model import DELIVERED, NEWEST, newest_model_in
+from roleml.runs.newest_model import DELIVERED, model_name_folders, newest_model_in
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
@@ -85,7 +85,7 @@ def log_ended_alarms(site_folder: Path) -> None:
 def _models_in_use(site_folder: Path) -> list[Path]:
     """Return the folder of the model in use for each submitter and name."""
     folders = []
-    for file in sorted((site_folder / DELIVERED).glob(f"*/*/{NEWEST}")):
+    for folder in model_name_folders(site_folder / DELIVERED):
         with suppress(OSError, CommandError):  # the site warns of a damaged model when it starts
-            folders.append(newest_model_in(file.parent))
+            folders.append(newest_model_in(folder))
     return folders
