@@ -239,7 +239,7 @@ def stored_predictors(samples: Path) -> list[Path]:
 
 
 def check_stored(predictor: Any) -> None:
-    """Compare a stored model's file with `predict`, on rows like those of its training."""
+    """Compare a stored model's file with `predict`, on rows that resemble its training data."""
     random = np.random.default_rng(0)
     schema, options = predictor.preparation.schema, predictor.preparation.options
     table = pd.DataFrame({name: ["a"] * ROWS for name in (options.series, options.group) if name})

@@ -24,7 +24,7 @@ class Announcer:
         self._announced_keys: dict[str, str] = {}
 
     def take_outdated(self, settings: HubSettings, *, has_news: bool) -> list[str]:
-        """Return the sessions and the sites that need a notice. `has_news` is that of the schedule."""
+        """Return the sessions and the sites that need a notice. `has_news` comes from the schedule."""
         schedule = self._hub.schedule
         now = self._hub.now()
 

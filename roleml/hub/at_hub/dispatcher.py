@@ -196,7 +196,7 @@ class Dispatcher:
     def _return_s(self, name: str, ticket: Ticket) -> float:
         """Return how long a queued run waits for an offline site.
 
-        One that has begun a download has as long as in a running run: on a slow line, its return shows late.
+        A site that has begun a download gets as long as during a run, since a slow link delays its return.
         """
         if self._machines.members[name].is_downloading or name in self._rosters.of(ticket).downloads:
             return max(RETURN_S, ticket.fleet.wait_s)

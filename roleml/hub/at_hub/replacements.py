@@ -19,7 +19,7 @@ _SUBMIT_AGAIN = "submit the run again to compare it with that model"
 
 
 class Replacement:
-    """The step from the models in use to that of a finished run. The caller holds the hub's lock."""
+    """The step from the models in use to a finished run's model. The caller holds the hub's lock."""
 
     def __init__(self, ticket: Ticket, deliveries: Deliveries, histories: SiteHistories) -> None:
         self._ticket = ticket

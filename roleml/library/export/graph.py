@@ -59,7 +59,7 @@ class Graph:
         return self.apply("Div", 1.0, self.apply("Add", odds_against, 1.0))
 
     def with_complement(self, probability: str) -> str:
-        """Return the probabilities of two classes, from a column with that of the second one."""
+        """Return the probabilities of two classes, given a column with the second class's probability."""
         return self.apply("Concat", self.apply("Sub", 1.0, probability), probability, axis=1)
 
     def insert(self, other: onnx.GraphProto, value: str) -> str:

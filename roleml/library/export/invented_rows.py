@@ -19,7 +19,7 @@ _SECONDS_PER_DAY = 86_400
 
 
 class InventedRows:
-    """One series of rows, in the form of `predict` and in that of the file."""
+    """One series of rows, both as `predict` takes them and as the file does."""
 
     def __init__(self, columns: Sequence[Column], window: int) -> None:
         self._columns = columns
@@ -59,7 +59,7 @@ class InventedRows:
 
 
 def _usual_values(column: Column, count: int, random: np.random.Generator) -> Array:
-    """Draw values that are like those of the training, and not missing."""
+    """Draw values that resemble the training data, and are not missing."""
     if column.is_category:
         known = [word for word in column.input.categories if column.codes.get(word, -1) >= 0]
         return random.choice(np.array(known or ["unknown category"], object), count)

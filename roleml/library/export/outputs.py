@@ -25,7 +25,7 @@ class Output(NamedTuple):
 
 
 def add_outputs(graph: Graph, subject: Subject, x: str, scores: str, shape: tuple[int, ...]) -> list[Output]:
-    """Add the outputs for a model's inputs and scores. `shape` is that of a sample in `Predictor.scores`."""
+    """Add the outputs for a model's inputs and scores. `shape` is a sample's shape in `Predictor.scores`."""
     columns = {column.name for column in subject.schema.inputs}
     outputs = []
 

@@ -82,7 +82,7 @@ def _umask_of_the_service():
 
 
 def modes(folder):
-    """Return the modes of the folders below a folder, and those of the files."""
+    """Return the folder modes and the file modes that occur below a folder."""
     paths = [each for each in folder.rglob("*") if ".drafts" not in each.parts]
     return [
         {each.stat().st_mode & 0o777 for each in paths if each.is_dir() == kind} for kind in (True, False)

@@ -347,7 +347,7 @@ class EstimatorModel:
 
     @property
     def class_order(self) -> Any:
-        """The place of each class among those of the estimator, which sorts them."""
+        """The index of each class in the estimator, which sorts its classes."""
         return np.argsort(np.argsort(self._labels))
 
     def scores(self, x: Any) -> Any:
