@@ -66,7 +66,7 @@ class SeriesResult:
         Only a simulation knows the clients' `lags`. It also passes the scores of the `last_value`, which
         sites have in their result.
         """
-        if self._beats(last_value or self._stored_last_value):
+        if self._beats(last_value or self.tested.last_value_scores()):
             values = "the last season (each client has chosen its length)"
             if lags:
                 lengths = " to ".join(f"{lag:,}" for lag in sorted({min(lags), max(lags)}))
@@ -87,7 +87,7 @@ class SeriesResult:
         self, last_value: Mapping[str, float] | None = None, *, is_cut_into_clients: bool = False
     ) -> Iterator[Caveat]:
         """Yield a caveat if a forecast is clearly worse than the seasonal baseline, or flags far too much."""
-        if self._is_clearly_worse(last_value or self._stored_last_value):
+        if self._is_clearly_worse(last_value or self.tested.last_value_scores()):
             if is_cut_into_clients:
                 yield Caveat(CaveatKind.WORSE_THAN_SEASONAL_DIVIDED)
             else:
@@ -99,18 +99,11 @@ class SeriesResult:
         if share > min(_ALARM_FACTOR * nominal, nominal + _ALARM_MARGIN) + _ROUNDING:
             yield Caveat(CaveatKind.MANY_FALSE_ALARMS)
 
-    @property
-    def _stored_last_value(self) -> dict[str, float]:
-        return {
-            name: each.baseline for name, each in self.tested.numbers.items() if each.baseline is not None
-        }
-
     def _beats(self, last_value: Mapping[str, float]) -> bool:
         """Return True if the seasonal baseline has a lower error than repeating the last value."""
-        name = "mae" if "mae" in last_value else "rmse"
-        if name not in last_value or not self.seasonal.keys() >= {"mae", "rmse"}:
+        if "mae" not in last_value or not self.seasonal.keys() >= {"mae", "rmse"}:
             return False
-        return self.seasonal[name] < (1 - _ROUNDING) * last_value[name]
+        return self.seasonal["mae"] < (1 - _ROUNDING) * last_value["mae"]
 
     def _is_clearly_worse(self, last_value: Mapping[str, float]) -> bool:
         """Return True if the seasonal baseline beats the last value, and clearly beats the model."""

@@ -164,13 +164,6 @@ def test_only_a_clear_difference_has_a_caveat(changes: dict[str, float], kinds: 
     assert [caveat.kind for caveat in SeriesResult.of(result | changes).caveats()] == kinds
 
 
-def test_sites_that_count_only_the_rmse_are_compared_by_it() -> None:
-    scores = {"rmse": 5.0, "rmse.baseline": 9.0, "mae.seasonal": 2.0, "rmse.seasonal": 3.0}
-    series = SeriesResult.of({f"clients.test_{name}": value for name, value in scores.items()})
-    assert [label for label, _ in series.lines()] == ["baseline"]
-    assert [caveat.kind for caveat in series.caveats()] == [CaveatKind.WORSE_THAN_SEASONAL]
-
-
 def test_false_alarms_are_those_of_predict() -> None:
     run = federated.train("mlp", pumps(), by="site", **DETECTION)
     rows = flagged_test_rows(run, pumps())

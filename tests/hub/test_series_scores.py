@@ -118,6 +118,23 @@ def test_sites_send_only_the_sums_of_their_seasons(sites_with: Any, is_secure: b
             assert {name: sums.shape for name, sums in answer["series"].items()} == {SEASONAL_TERM: (3, 1)}
 
 
+@pytest.mark.parametrize("is_secure", [False, pytest.param(True, marks=long)])
+def test_a_forecast_with_only_the_rmse_has_both_baselines(sites_with: Any, is_secure: bool) -> None:
+    night = sites_with(METERS, is_secure=is_secure).run(FORECAST | {"scores": ["rmse"]})
+    errors = [
+        table["load"][row + step] - table["load"][row - 1]
+        for table in METERS.values()
+        for row in range(TEST, ROWS - 8)
+        for step in range(9)
+    ]
+    summary = summary_of(night)
+    assert f"mae {np.abs(errors).mean():.3f}" in summary
+    assert "by always predicting the last value" in summary
+    assert "by repeating the last season" in summary
+    assert ".baseline" not in summary
+    assert CaveatKind.WORSE_THAN_SEASONAL in kinds_of(night)
+
+
 def test_min_count_replaces_rare_values_before_the_season_is_chosen(impose: Any) -> None:
     """Two rare spikes are 9 rows apart. They would choose that lag, and a third one would be an error."""
     usual = np.resize([0.0, 0, 0, 0, 1, 1, 1], ROWS)

@@ -208,12 +208,12 @@ class Tally:
     def explained_scores(self) -> dict[str, Any]:
         """Return the `scores`, with an entry for a caveat if `r2` of images lacks the sums by pixel.
 
-        A forecast also gets its baseline's scores, such as `mae.baseline`.
+        A forecast also gets its baseline's scores. `mae.baseline` is always among them, and marks a forecast.
         """
         scores = self.scores()
-        scores |= {
-            name + OF_BASELINE: each for name, each in self._baseline_scores().items() if name in scores
-        }
+        for name, value in self._baseline_scores().items():
+            if name in scores or name == "mae":
+                scores[name + OF_BASELINE] = value
         if "r2" in scores and self.__sums[_IMAGES].any() and self._complete_pixels() is None:
             scores[R2_REFERENCE] = "the mean of all pixels"
         return scores

@@ -76,6 +76,8 @@ class Scores:
     confusions: Mapping[str, Sequence[Any]] = field(default_factory=dict)
     #: columns such as `recall` and `samples`, with a value for each class
     per_class: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    #: the scores of a trivial prediction. A forecast has its `mae`, even if the model has none.
+    baselines: Mapping[str, float] = field(default_factory=dict)
 
     @staticmethod
     def of(
@@ -91,8 +93,11 @@ class Scores:
         numbers = {}
         confusions = {}
         per_class = {}
+        baselines = {}
         for name, value in values.items():
             number = _number(value)
+            if number is not None and name.endswith(OF_BASELINE):
+                baselines[name.removesuffix(OF_BASELINE)] = number
             if number is not None and not is_detail(name, values):
                 low, high = (_number(values.get(name + end)) for end in ENDS)
                 numbers[name] = Score(
@@ -110,7 +115,7 @@ class Scores:
                 confusions[name] = value
             elif name.endswith("per_class") and isinstance(value, Mapping):
                 per_class[name] = value
-        return Scores(numbers, confusions, per_class)
+        return Scores(numbers, confusions, per_class, baselines)
 
     @property
     def names(self) -> list[str]:
@@ -119,7 +124,7 @@ class Scores:
 
     def select(self, is_wanted: Callable[[str], bool], strip: str = "") -> Scores:
         """Return the scores with the wanted names, from which the prefix `strip` is removed."""
-        parts: list[Mapping[str, Any]] = [self.numbers, self.confusions, self.per_class]
+        parts: list[Mapping[str, Any]] = [self.numbers, self.confusions, self.per_class, self.baselines]
         selected = [
             {name.removeprefix(strip): value for name, value in part.items() if is_wanted(name)}
             for part in parts
@@ -159,8 +164,8 @@ class Scores:
 
     def last_value_scores(self) -> dict[str, float]:
         """Return the scores of repeating the last value, or `{}` unless the run is a forecast."""
-        found = {name: score.baseline for name, score in self.numbers.items() if score.baseline is not None}
-        return found if "mae" in found else {}  # other runs may have stored the `rmse` of the mean
+        is_forecast = "mae" in self.baselines  # other runs may have stored the `rmse` of the mean
+        return dict(self.baselines) if is_forecast else {}
 
     def baseline_rmse(self) -> float | None:
         """Return the `rmse` of predicting the mean or the last value, if these scores tell it."""
@@ -194,6 +199,8 @@ def is_detail(name: str, names: Container[str]) -> bool:
     So do the entries that `SeriesResult` reads, which have lines of their own.
     """
     if is_client_count(name, names) or name.endswith(SEASONAL) or plain_name(name).startswith(FLAGGED):
+        return True
+    if plain_name(name) == f"mae{OF_BASELINE}":
         return True
     base, _, end = name.rpartition(".")
     is_spread = end in _DETAILS and f"{base}.q1" in names
