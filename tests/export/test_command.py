@@ -239,6 +239,7 @@ def long(*values: Any) -> Any:
             {"window": 2, "time_column": "time", "resample": "1min", "rename": {"temp": {0: 1}}},
             "cannot apply 'rename'",
         ),
+        ("mlp", {"rename": {"temp": {"1.5": 2, "1.50": 3}}}, "'1.5' and '1.50' are the same number"),
         long(Branching(1, 1), {}, "torch cannot convert the module"),
         long(Mixing(1, 1), {}, "does not agree with 'predict'"),
         long(keras_model, {}, "a Keras model cannot be exported.* examples/serving"),

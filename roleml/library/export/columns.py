@@ -133,6 +133,8 @@ def _numeric_column(
         new_number = math.nan if is_missing else parse_number(new)[0].get(decimal)
         if column.kind != "number" or new_number is None:
             raise _rename_error(column, "it can only replace categories and numbers")
+        if old_number in spellings and renamed[spellings[old_number]] != new:
+            raise _rename_error(column, f"{spellings[old_number]!r} and {old!r} are the same number to it")
         if old_number is not None:
             replacements[old_number] = new_number
             spellings[old_number] = old
