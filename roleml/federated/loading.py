@@ -20,6 +20,7 @@ from roleml.library.prediction.client_weights import clients_file, read_client_w
 from roleml.library.prediction.ended_alarms import recently_ended_alarms
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import needs_model, predictor_of
+from roleml.library.trees.forest import Forest
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
 from roleml.runs.newest_model import TRUSTED_CODE, check_delivered_path, newest_model_in
@@ -99,7 +100,8 @@ def load(
         predictor = predictor_of(
             model_folder, description, model, model_args, device=device, client_weights=weights, **options
         )
-    _warn_of_unused_ranges(predictor, options.get("valid") or {})
+    if options.get("valid"):
+        _warn_of_unused_ranges(predictor, options["valid"])
     calibrates_series = value_at(description, "options", "calibrate") == "series"
     if reconstructs and (reference is None or calibrates_series):
         predictor.calibrations = calibrations_in(folder, None if client is None else str(client))
@@ -139,10 +141,14 @@ def origin_of(
 
 def _warn_of_unused_ranges(predictor: Predictor, ranges: Mapping[str, Any]) -> None:
     """Warn of a mistyped column in `valid`, since these ranges replace all of the run's."""
-    if predictor.preparation is None:
+    if predictor.preparation is not None:
+        schema = predictor.preparation.schema
+        used = [*schema.target, *(column.name for column in schema.inputs)]
+    elif isinstance(predictor.model, Forest):
+        used = [predictor.model.problem.target, *predictor.model.problem.inputs]
+    else:
         return
-    schema = predictor.preparation.schema
-    known = set(map(key_of, [*schema.target, *(column.name for column in schema.inputs)]))
+    known = set(map(key_of, used))
     unused = [name for name in ranges if key_of(name) not in known]
     if unused:
         text = "'valid' replaces all of the run's ranges, but names %s, which the model does not use"

@@ -176,7 +176,12 @@ def test_a_calibration_that_cannot_work_is_rejected(options: dict[str, Any], mes
         federated.train("mlp", log_of(LEVELS), **{**EACH, **options})
 
 
-def test_a_mistyped_range_for_new_rows_gets_a_warning(run: Any, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("is_forest", [False, True])
+def test_a_mistyped_range_for_new_rows_gets_a_warning(run: Any, is_forest: bool, caplog: Any) -> None:
+    if is_forest:
+        table = {"load": list(range(60)), "state": ["fine"] * 30 + ["worn"] * 30}
+        run = federated.train("trees", table, target="state", clients=2, rounds=1, quiet=True).folder
+        caplog.clear()
     federated.load(run, valid={"Load": [0, 9000]})
     assert not caplog.text
     federated.load(run, valid={"lood": [0, 9000]})
