@@ -12,6 +12,8 @@ import pytest
 
 from roleml import federated
 from roleml.cli.main import main
+from roleml.library.caveats import Caveat, CaveatKind
+from roleml.runs.reading.reader import Run
 from tests.broker.fixtures import vhost_on
 from tests.federated.test_series import readings
 from tests.hub.sites import Sites, commanded, write_tables
@@ -82,6 +84,7 @@ def test_each_device_measures_its_own_scales_and_threshold(world: Any, capsys: A
     result = json.loads((folder / "run.json").read_text())["result"]
     assert result["clients.test_auc"] > 0.9
     assert result["clients.test_flagged.nominal"] == pytest.approx(0.01)
+    assert Caveat(CaveatKind.FLAGS_MAY_BE_MISSING) in Run.read(folder).result.caveats
     study = json.loads((world.result(1) / "statistics.json").read_text())
     assert not study["columns"], "the study has asked for no number"
     with pytest.raises(ValueError, match="own scaling and threshold"):

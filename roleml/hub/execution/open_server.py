@@ -15,7 +15,7 @@ from roleml.hub.execution.fleet_facts import FleetFacts
 from roleml.hub.execution.job import Job
 from roleml.hub.execution.open_fleet import OpenFleet
 from roleml.hub.execution.server import HURRIED_S, RECORDER_S, Server
-from roleml.hub.site_rules.caveats import trained_row_caveats
+from roleml.hub.site_rules.caveats import series_caveats, trained_row_caveats
 from roleml.library.caveats import Caveat
 from roleml.library.recorder.logs import LogLine
 from roleml.library.recorder.recording import Recording
@@ -87,8 +87,9 @@ class OpenServer(Server):
         if min_counts and may_have_classes:
             trained = Reader(self._folder).read().digest.contributions
             caveats += self._facts.caveats_about_rare_rows(study, trained)
-        of_rare_values = self._caveats_of_rare_values(is_regression=not may_have_classes)
-        return caveats + [replace(each, sites=()) for each in of_rare_values]
+        of_any_site = self._caveats_of_rare_values(is_regression=not may_have_classes)
+        of_any_site += series_caveats(study, min_counts, result)
+        return caveats + [replace(each, sites=()) for each in of_any_site]
 
     def _record_counts(self) -> None:
         """Store the present numbers of the fleet's sites with the run."""
