@@ -16,6 +16,7 @@ from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.library.data import read
 from roleml.library.floors import FLOORS, Floors, impose
+from roleml.library.prediction.alarms import latest_flags
 from tests.federated.test_series import DETECTION, readings
 
 EACH = {**DETECTION, "series": "pump", "calibrate": "series", "anomaly_quantile": 0.9}
@@ -174,6 +175,16 @@ def test_min_count_replaces_a_value_that_is_rare_within_its_series(tmp_path: Pat
 def test_a_calibration_that_cannot_work_is_rejected(options: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigError, match=f"calibrate.*{message}"):
         federated.train("mlp", log_of(LEVELS), **{**EACH, **options})
+
+
+@pytest.mark.parametrize("known", [{}, LEVELS], ids=["alone", "beside others"])
+def test_a_new_machine_does_not_stop_the_comparison_of_alarms(run: Any, known: dict[str, int]) -> None:
+    model = federated.load(run)
+    flags = latest_flags(model, log_of({**known, "new": 7}))
+    assert flags.keys() == known.keys()
+    for name in known:
+        answers = [each for each in model.predict(log_of(known), latest=200) if each["series"] == name]
+        assert list(flags[name].values()) == [each["anomaly"] for each in answers]
 
 
 @pytest.mark.parametrize("is_forest", [False, True])

@@ -9,7 +9,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from roleml.core.advisories import OptionalSearch
 from roleml.hub.at_site.calibrating import IN_USE
 from roleml.hub.common.submission import Submission
 from roleml.hub.execution.job import SUBMISSION, Job
@@ -60,9 +59,8 @@ def calibrate(folder: Path) -> None:
     reading = next(iter(readings_in(run.own)))
     if not (folder / CALIBRATION).exists():  # after a rollback, the model keeps its calibration
         write_calibrations(folder, {OWN: _measure(predictor, reading)})
-    if (folder / IN_USE).is_dir():
-        with OptionalSearch("the alarms of the model in use"):
-            _compare_alarms(folder, predictor, model, reading)
+    if (folder / IN_USE).is_dir():  # if this fails, the site logs why, and still stores the model
+        _compare_alarms(folder, predictor, model, reading)
 
 
 def _measure(predictor: Predictor, reading: Mapping[str, Any]) -> Calibration:

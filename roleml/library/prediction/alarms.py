@@ -24,11 +24,11 @@ Flags = Mapping[str | None, Mapping[tuple[str | None, int], bool]]
 
 
 def latest_flags(predictor: Predictor, samples: Any) -> Flags:
-    """Return the flags that a calibrated model gives to the `LATEST_SAMPLES` of each series."""
+    """Return the flags that a model gives to the `LATEST_SAMPLES` of each series that it has calibrated."""
     if predictor.preparation is not None and predictor.preparation.schema.window:
         samples = with_latest(samples, LATEST_SAMPLES, has_windows=True)
     latest: dict[str | None, deque[dict[str, Any]]] = defaultdict(lambda: deque(maxlen=LATEST_SAMPLES))
-    for answers, _ in predictor.answer_blocks(samples):
+    for answers, _ in predictor.answer_blocks(samples, only_calibrated=True):
         for answer in answers:
             latest[answer.get("series")].append(answer)
     return {

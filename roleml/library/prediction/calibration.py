@@ -101,6 +101,10 @@ class Calibration:
         indices = indices[has_threshold]
         return indices, _scores_of(model, data, split, client, indices) > thresholds[has_threshold]
 
+    def lacks_series(self, name: str) -> bool:
+        """Return True if each series has its own calibration, and this one has none."""
+        return bool(self.series) and self.series.keys().isdisjoint((name, group_name(name)))
+
     def for_series(self, name: str | None) -> Calibration:
         """Return the calibration for the rows of a series. Without a name, there must be only one.
 
@@ -115,13 +119,12 @@ class Calibration:
             raise ValueError(
                 f"each series has its own scaling and threshold; name one of {some(self.series)}"
             )
-        found = self.series.get(name) or self.series.get(group_name(name))
-        if found is None:
+        if self.lacks_series(name):
             raise ValueError(
                 f"the series {name!r} was never calibrated; {MEASURE_OWN}. The model has scales and "
                 f"thresholds for {some(self.series)}"
             )
-        return found
+        return self.series.get(name) or self.series[group_name(name)]
 
     def applied_to(self, schema: Schema) -> Schema:
         """Return the schema of a reconstruction with these scales."""

@@ -188,10 +188,15 @@ class Predictor:
             yield self._block(x, schema, step, done)
             done += len(x)
 
-    def answer_blocks(self, samples: Any) -> Iterator[tuple[list[dict[str, Any]], Array | None]]:
-        """Yield the result of `predict` in blocks with their `scores`, if the model `answers_by_row`."""
+    def answer_blocks(
+        self, samples: Any, *, only_calibrated: bool = False
+    ) -> Iterator[tuple[list[dict[str, Any]], Array | None]]:
+        """Yield the result of `predict` in blocks with their `scores`, if the model `answers_by_row`.
+
+        With `only_calibrated`, a series that was never calibrated gets no answers, and causes no error.
+        """
         preparation = self._preparation()
-        series = NewSeries(preparation, samples, self.calibrations)
+        series = NewSeries(preparation, samples, self.calibrations, only_calibrated=only_calibrated)
         self._warn_of_ended_alarms()
         for indices, x in series.blocks(_block_size(preparation)):
             scores = self._series_scores(x, indices[0]) if has_scores(self._model) else None

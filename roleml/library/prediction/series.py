@@ -23,12 +23,19 @@ _NAME_CLIENT = "run.for_client(NAME), federated.load(..., client=NAME) or --clie
 class NewSeries:
     """The samples in some new rows: one for each row that ends a whole window, by series and time.
 
+    `only_calibrated` leaves out each series that was never calibrated, instead of raising an error.
+
     Raises:
         ValueError: the rows do not fit the model or are too few, or no calibration belongs to them.
     """
 
     def __init__(
-        self, preparation: Preparation, samples: Any, calibrations: Mapping[str, Calibration]
+        self,
+        preparation: Preparation,
+        samples: Any,
+        calibrations: Mapping[str, Calibration],
+        *,
+        only_calibrated: bool = False,
     ) -> None:
         self._preparation = preparation
         self._source = preparation.read_series(samples)
@@ -38,7 +45,7 @@ class NewSeries:
         if preparation.schema.reconstructs:
             self._owners = self._choose_clients(list(calibrations))
             if any(each.series for each in self._calibrations):
-                self._calibrations, self._owners = self._choose_series()
+                self._calibrations, self._owners = self._choose_series(only_calibrated=only_calibrated)
             self._take = ScaledByOwner(self._owners, self._calibrated_reader, preparation.schema.shape)
         else:
             self._take = preparation.checked_encoder(self._source)
@@ -83,12 +90,15 @@ class NewSeries:
             raise _unnamed_client_error(clients)
         return owners
 
-    def _choose_series(self) -> tuple[list[Calibration], Array]:
+    def _choose_series(self, *, only_calibrated: bool) -> tuple[list[Calibration], Array]:
         """Return the calibrations of the series in these rows, and each sample's place among them."""
         source = self._source
         assert isinstance(source, WindowSource)
         names, numbers = source.named_series
         is_named = bool(source.naming_columns) or self._preparation.options.series == "file"
+        if only_calibrated and is_named:
+            is_lacking = np.array([list(map(each.lacks_series, names)) for each in self._calibrations])
+            self._indices = self._indices[~is_lacking[self._owners[self._indices], numbers[self._indices]]]
         pairs = np.column_stack([self._owners[self._indices], numbers[self._indices]])
         distinct, places = np.unique(pairs, axis=0, return_inverse=True)
         calibrations = [
