@@ -197,3 +197,5 @@ def test_a_mistyped_range_for_new_rows_gets_a_warning(run: Any, is_forest: bool,
     assert not caplog.text
     federated.load(run, valid={"lood": [0, 9000]})
     assert "names 'lood', which the model does not use" in caplog.text
+    with pytest.raises(ValueError, match="write a range for each column"):
+        federated.load(run, valid=5)

@@ -20,6 +20,7 @@ from roleml.library.data.common.options import (
     NEW_DATA,
     OF_FILES,
     DataOptions,
+    check_valid_ranges,
     log_options_in_use,
 )
 from roleml.library.data.common.sample_values import is_array_of_values
@@ -208,6 +209,7 @@ def predictor_of(
     if description["model"]["class"] == "trees":
         if device is not None:
             raise _needless_device_error()
+        check_valid_ranges(options.get("valid"))
         forest = forest_in(folder / MODEL_FILE, saved | options, description.get("styles"))
         forest.column_scales = stored_column_scales(description)
         return Predictor(forest, None)
