@@ -24,6 +24,7 @@ from roleml.library.scoring.series_terms import (
     seasonal_terms,
 )
 from roleml.library.trainers.local_testing import LocalTester
+from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.result_lines import as_table
 from tests.federated.test_series_scores import (
     PERIODS,
@@ -132,6 +133,9 @@ def test_a_forecast_with_only_the_rmse_has_both_baselines(sites_with: Any, is_se
     assert "by always predicting the last value" in summary
     assert "by repeating the last season" in summary
     assert ".baseline" not in summary
+    compared = read_run(night.run.folder).main
+    assert "clients.test_rmse" in compared
+    assert not [name for name in compared if "mae" in name]
     assert CaveatKind.WORSE_THAN_SEASONAL in kinds_of(night)
 
 

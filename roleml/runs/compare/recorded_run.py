@@ -22,9 +22,9 @@ from roleml.runs.natural_order import in_order
 from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.reading.curves import Curves
 from roleml.runs.reading.reader import Reader
+from roleml.runs.reading.scores import is_series_entry
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
-from roleml.shared.intervals import FLAGGED
 from roleml.shared.usage import CommandError
 
 __all__ = ["CONFIG", "OUTCOME", "RecordedRun", "find_runs", "is_test", "is_validation", "read_run"]
@@ -240,6 +240,6 @@ def _is_own_curve(name: str, names: Iterable[str]) -> bool:
 def _is_detail(name: str, names: Iterable[str]) -> bool:
     """Return True if a metric's name extends one of `names`, as `accuracy.worst` extends `accuracy`.
 
-    A flagged share ranks no runs either.
+    A forecast's baselines and a flagged share rank no runs either.
     """
-    return FLAGGED in name or any(name.startswith(f"{other}.") for other in names)
+    return is_series_entry(name) or any(name.startswith(f"{other}.") for other in names)

@@ -193,14 +193,15 @@ def is_hidden(metric: str, value: float, caveats: Iterable[Caveat]) -> bool:
     return plain_name(metric).removeprefix(OWN) in HIDDEN_NUMBERS and math.isnan(value)
 
 
-def is_detail(name: str, names: Container[str]) -> bool:
-    """Return True if a metric only describes another in `names`, as `accuracy.q1` does.
+def is_series_entry(name: str) -> bool:
+    """Return True for a forecast's baseline or a flagged share, which have lines of their own."""
+    plain = plain_name(name)
+    return name.endswith(SEASONAL) or plain == f"mae{OF_BASELINE}" or plain.startswith(FLAGGED)
 
-    So do the entries that `SeriesResult` reads, which have lines of their own.
-    """
-    if is_client_count(name, names) or name.endswith(SEASONAL) or plain_name(name).startswith(FLAGGED):
-        return True
-    if plain_name(name) == f"mae{OF_BASELINE}":
+
+def is_detail(name: str, names: Container[str]) -> bool:
+    """Return True if a metric only describes another in `names`, as `accuracy.q1` does, or a series."""
+    if is_client_count(name, names) or is_series_entry(name):
         return True
     base, _, end = name.rpartition(".")
     is_spread = end in _DETAILS and f"{base}.q1" in names
