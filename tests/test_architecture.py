@@ -142,17 +142,21 @@ def test_the_manual_has_the_order_of_the_layers() -> None:
     assert "  <-  ".join(LAYERS) in (ROOT / "docs/contribute/source-layout.md").read_text(encoding="utf-8")
 
 
+def missing_paths(text: str, package: Path) -> list[str]:
+    """Return the files and folders that a text names, but that are in neither `package` nor `roleml`."""
+    names = re.findall(r"`([\w/]+(?:\.py|/))`", text)
+    return [name for name in names if not (package / name).exists() and not (ROOT / "roleml" / name).exists()]
+
+
 def test_the_files_that_the_manual_names_are_where_it_says() -> None:
-    folder, missing = "", []
-    for line in (ROOT / "docs/contribute/source-layout.md").read_text(encoding="utf-8").splitlines():
-        if heading := re.match(r"\| in `(\S+)` \|", line):
-            folder = heading[1]
-        missing += [
-            name
-            for name in re.findall(r"`([\w/]+(?:\.py|/))`", line)
-            if not any((ROOT / "roleml" / base / name).exists() for base in (folder, ""))
-        ]
-    assert missing == []
+    page = (ROOT / "docs/contribute/source-layout.md").read_text(encoding="utf-8")
+    assert missing_paths(page, ROOT / "roleml") == []
+
+
+def test_the_files_that_the_docstrings_of_packages_name_exist() -> None:
+    for file in (ROOT / "roleml").rglob("__init__.py"):
+        docstring = ast.get_docstring(ast.parse(file.read_text(encoding="utf-8"))) or ""
+        assert missing_paths(docstring, file.parent) == [], file
 
 
 def test_every_module_of_the_core_has_a_place_in_the_layers() -> None:

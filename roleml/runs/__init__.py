@@ -1,4 +1,12 @@
-"""Runs: their folders, settings and state, their reports and comparisons. This package starts no actors."""
+"""Runs: their folders, settings and state, their reports and comparisons. This package starts no actors.
+
+- `reading/reader.py` reads a run's folder once, and returns the value that `reading/result.py` defines.
+  `result_lines.py` and `report/` format it.
+- `account/stored.py` reads a stored run's bytes and seconds.
+- `config_reader.py` reads a configuration, also for the hub, and imports nothing that the run names.
+- `resuming.py` compares the settings of a resumed run, and `saved_progress.py` finds its progress.
+  `earlier_files.py` keeps the earlier model meanwhile.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,19 @@
-"""Utilities that do not depend on roles or messages."""
+"""Utilities that do not depend on roles or messages.
+
+- `limits.py` defines the limits of input. A test compares it with docs/reference/limits.md.
+- `replacing.py` writes a file safely: it writes a draft, and renames it.
+- `spool.py` keeps large messages and models on disk.
+- `forks.py` resets the state that a forked child must not inherit.
+
+These modules hide the differences between operating systems:
+
+- `files_in_use.py` renames or deletes a file, and waits while another program has it open.
+- `file_locks.py` locks files, and `private_files.py` sets their modes and access lists.
+- `paths.py` makes paths relative, also across drives. `file_names.py` checks names from another machine.
+- `shell.py`, and `install_command` in `extras.py`, write the commands that messages suggest.
+- `fitted` in `output.py` escapes characters that the code page lacks. Use it to print user-supplied names.
+- `process_tree.py` finds descendants, and `resources.py` measures memory and CPU time.
+- `windows_children.py` puts a child process into a job object, and `signals.py` delivers its SIGTERM. Both
+  call `win32.py`.
+- `posix.py` rejects what Windows cannot run.
+"""

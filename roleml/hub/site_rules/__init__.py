@@ -9,4 +9,7 @@
 5. `censor`, `tracebacks` and `description` decide which texts leave the site.
 
 The rule `sandbox` is in `roleml.hub.execution.sandbox`.
+
+`placement.py` finds the sites that do not fit their places in an architecture, and `name_lists.py` keeps long
+lists of names from being parsed.
 """

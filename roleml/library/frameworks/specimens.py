@@ -1,4 +1,9 @@
-"""The instances of a user's model before a run: one for trials, and one that becomes the run's result."""
+"""The instances of a user's model before a run: one for trials, and one that becomes the run's result.
+
+A trial that changes its instance for good, as with lazy layers, makes the next trial build another one. The
+check for record-level DP needs further copies. So do Lightning's steps on a GPU, with manual optimisation, or
+with hooks such as `on_fit_start`.
+"""
 
 from __future__ import annotations
 

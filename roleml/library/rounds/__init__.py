@@ -3,6 +3,10 @@
 - A `ClientPool` asks clients, and knows which of them are offline.
 - A `LocalTrainer`, of `roleml.library.trainers`, turns a request into a client's answer.
 - An `Aggregation` begins a `PartialSum`, which checks and adds answers, and becomes the next model.
+
+`runner.py` runs one round, and `coordinating.py` all rounds of a run. `late_answers.py` handles answers that
+miss their round. `clients/` tracks the clients, `transfers/` sends them the model, `sums/` makes the next
+model, and `results/` evaluates it.
 """
 
 from __future__ import annotations

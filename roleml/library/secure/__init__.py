@@ -13,7 +13,7 @@ clients, each one works with some neighbours only: Bell et al., "Secure Single-S
 | `unmask` | one share for each neighbour: for its own mask if it is in the sum, else for its other masks |
 
 `client.py` and `server.py` make the decisions, without I/O.
-`role.py` and `rounds/sums/secure_sums.py` make the calls.
+`role.py` and `library/rounds/sums/secure_sums.py` make the calls.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Trainers: the roles that train a model on the data of a client."""
+"""Trainers: the roles that train a model on the data of a client.
+
+- `personal.py` keeps a client's personal layers and models.
+- `own_steps.py` serves `local.batches()`, and `library/models/batch_terms.py` takes a `batch_term` to the
+  training loop.
+- `dp_sgd.py` implements record-level DP. Its trainer, in `records.py`, rejects `local.batches()` and
+  `batch_term`.
+"""
 
 from __future__ import annotations
 

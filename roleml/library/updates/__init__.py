@@ -1,4 +1,8 @@
-"""Steps that make updates smaller or more private on their way from the clients to the server."""
+"""Steps that make updates smaller or more private on their way from the clients to the server.
+
+`pipeline.py` lists the steps, and `clip.py` is an example of one. With the option `downloads`, `downloads.py`
+decides which model a round has. The server and its clients apply each change with `model_change.py`.
+"""
 
 from __future__ import annotations
 
