@@ -11,6 +11,8 @@ There are three tables instead of files:
 :func:`install` makes the tables importable, through one import hook that it adds at ``import roleml``. Type
 checkers do not run the hook, so ``hatch_build.py`` adds stubs for the old paths to the wheel. It runs this
 file without the rest of RoleML, so import only the standard library here.
+
+An editable installation gets a new stub when you reinstall it.
 """
 
 from __future__ import annotations

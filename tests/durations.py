@@ -5,6 +5,8 @@ If a long file began late, its worker would go on long after the others. To upda
 
 With `--check`, the record also chooses the tests of `make check`: all of the light files and of new files,
 and those with the mark `check`.
+
+The light files are the shortest ones, which together take 22% of the time.
 """
 
 from __future__ import annotations

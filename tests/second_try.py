@@ -5,6 +5,9 @@ to look into, so the output ends with the name and the first error of each repea
 
 Some tests get no second try, because a rare failure is just what they look for: tests of code, of privacy, of
 the order of starting, and of reconnection.
+
+Mark such a test with `one_try`, unless its name has one of the words below. Nothing is repeated if more than
+five tests fail, with `-x`, or in `make unit`.
 """
 
 from __future__ import annotations

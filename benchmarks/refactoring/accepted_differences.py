@@ -1,4 +1,13 @@
-"""The differences from the last release that are corrections, and the rules for accepting one."""
+"""The differences from the last release that are corrections, and the rules for accepting one.
+
+If a released value was wrong, write a test that shows this, and add an entry to `ACCEPTED`.
+
+- Name the test without its parameters. An entry fails if its test is missing, or if a pattern matches no
+  difference in one of its runs.
+- Wildcards do not cover `error`, `refusal` or a feature such as `needs/local_steps`.
+- A run that raises with the current code fails, unless `REFUSALS` in `recorded_runs.py` lists its message.
+- The last release fails on a run with a new option. Accept that run's `error`, and name the option's test.
+"""
 
 from __future__ import annotations
 

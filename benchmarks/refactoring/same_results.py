@@ -12,6 +12,8 @@ versions of NumPy and torch, so make both records in one environment.
 To record another checkout of RoleML, put it into PYTHONPATH. For that reason, this program is started by its
 path, and imports nothing from `benchmarks`: `python -m` would prefer the RoleML in the current folder.
 `tests/released/test_same_results.py` does this for the last release, or for any commit.
+
+For a quick check, record only a few runs, as with `--only 'trees/*'`.
 """
 
 from __future__ import annotations

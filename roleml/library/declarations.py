@@ -2,6 +2,12 @@
 
 A class declares what it supports in attributes, such as `is_plain_mean`. A subclass need not declare
 anything, and an inherited declaration may be wrong for the methods that it overrides. `declared` knows which.
+
+Elsewhere, never test which module defines a class, or whether it overrides a method. The exceptions are:
+
+- other libraries' classes, which cannot declare anything;
+- checks and warnings that must tell the user's code from ours;
+- released behaviour, as in the `compat.py` files and for `Runnable.stop`.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ First, new and changed files of tests run once, to find out which places each te
 .mutants; delete that folder after large changes to the package. Then changes are drawn at random, and made
 one at a time in a copy of the project. Only the tests that reach the place run, for a limited time, so the
 result is a lower bound. Each change that was not noticed needs a test, unless it changes no behaviour.
+
+Without --tests, the first run takes longer than `make test`. For a random sample, use --count 100 with a new
+--seed each time. Its result is uncertain by about six changes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,19 @@
-"""The commits that count as released, oldest first."""
+"""The commits that count as released, oldest first.
+
+After tagging a release, record it at that commit:
+
+1. Record its names and signatures with `list_names.py`, and add its new public packages to
+   `names/modules.txt`. The first four releases exposed more names than their API, and their lists stay as
+   they are.
+2. Run `python -m tests.released.flags`, which appends the new flags to `roleml/cli/released_flags.txt`. That
+   file keeps the meaning of abbreviated flags stable.
+3. Append the commit to `RELEASES`. This also chooses the next sample of `tests/combinations`.
+4. Empty `UNRELEASED` in `test_submissions.py`, and `ACCEPTED` in both `test_call_counts.py` and
+   `benchmarks/refactoring/accepted_differences.py`. Remove the `REFUSALS` in
+   `benchmarks/refactoring/recorded_runs.py` that no longer occur.
+5. Add samples of its runs, as `stored/README.md` describes.
+6. Add the commit to the table in docs/reference/upgrading.md.
+"""
 
 from __future__ import annotations
 

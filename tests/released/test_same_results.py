@@ -3,6 +3,8 @@
 To compare with any other commit, name it. No difference from such a commit is accepted:
 
     ROLEML_COMPARE_WITH=HEAD python -m pytest tests/released/test_same_results.py
+
+`-k loaders` selects one of the `PARTS`. None of the runs uses RabbitMQ.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Data that released versions stored: it opens, and the work continues with the right numbers."""
+"""Data that released versions stored: it opens, and the work continues with the right numbers.
+
+Runs and checkpoints are in `stored/`. Samples with keys or passwords are kept outside the repository, and
+their tests are skipped without them.
+"""
 
 from __future__ import annotations
 

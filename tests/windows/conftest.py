@@ -1,4 +1,9 @@
-"""Tests that run on Linux, and start programs for Windows under Wine. Only `make test-windows` runs them."""
+"""Tests that run on Linux, and start programs for Windows under Wine. Only `make test-windows` runs them.
+
+After that target has set up Wine, run one file with `python -m pytest tests/windows/test_laptop.py`. To run a
+unit test on Windows, use `.venv-windows/python -m pytest tests/shared/test_output.py`. On real Windows, run
+the commands of the `windows` job in `.github/workflows/tests.yml`.
+"""
 
 from __future__ import annotations
 

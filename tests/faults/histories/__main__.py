@@ -8,6 +8,9 @@ A seed fixes the workload and the faults of a history, but not their timing. Exa
     0-9 --released a                      the actor `a` has the last release
 
 The logs of each history stay in a folder of their own. The exit code is 1 if a history has a violation.
+
+`rules.py` defines the violations. Use a quiet machine: the load does not wait for the actors, so on a busy
+one, a history takes several times as long.
 """
 
 from __future__ import annotations
