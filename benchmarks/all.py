@@ -1,4 +1,4 @@
-"""Measure the project's targets for speed, and write the figures into docs/reference/measurements.md.
+"""Measure the project's targets for speed, and write the main figures into docs/reference/measurements.md.
 
     make bench [ARGS="--quick --only NAME --turns N --strict"]
 
@@ -42,6 +42,16 @@ BENCHMARKS: dict[str, list[str]] = {
 }
 #: the benchmarks whose number of runs for each program can be set
 WITH_TURNS = ("real_models", "simulation", "disk", "deployed")
+#: benchmark -> phrases in the names of the rows that only the console and the history show
+OMITTED_FROM_MANUAL = {
+    "real_models": ("two workers", "share of the cores' time", "estimated speed"),
+    "simulation": ("`federated.train` / RoleML", "separate actors", "two layers", "the display", "`async`"),
+    "broker": ("25 MB one way", "threads each", "start / plain pika"),
+    "disk": ("5 ms for each read", "denoiser"),
+    "hub_memory": ("gets in a round", "int8", "2 sites: plain", "2 sites: secure-sum"),
+    "deployed": (": seconds",),
+    "week": ("idle days",),
+}
 WORSE = 1.15
 
 
@@ -109,11 +119,13 @@ def table(run: Mapping[str, Any]) -> str:
 
 
 def figures(run: Mapping[str, Any], name: str) -> str:
-    """Return the rows of one benchmark for the manual, which shows figures but no targets or dates."""
+    """Return the main rows of one benchmark for the manual, which shows figures but no targets or dates."""
     lines = [f'`make bench ARGS="--only {name}"` on {run["machine"]}:', ""]
     lines += ["| measure | value | measured |", "|---|---|---|"]
+    omitted = OMITTED_FROM_MANUAL.get(name, ())
     for row in run["rows"][name]:
-        lines.append(f"| {row['name'].strip()} | {row['value']:,.2f} | {row['absolute']} |")
+        if not any(phrase in row["name"] for phrase in omitted):
+            lines.append(f"| {row['name'].strip()} | {row['value']:,.2f} | {row['absolute']} |")
     return "\n".join(lines)
 
 

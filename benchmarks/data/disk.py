@@ -2,6 +2,9 @@
 
 Each measurement has a process of its own. Imports and the writing of the files are not timed. The memory is
 measured only on Linux.
+
+The photos get random crops, for four clients with two workers each, and five rounds. A delay for each read
+imitates a network drive. The scans have a mask. The denoiser has 12 parameters, and trains on 100 images.
 """
 
 from __future__ import annotations

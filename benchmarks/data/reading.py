@@ -4,6 +4,9 @@
 
 Each program runs in a new process with one thread, and the two take turns. The value is the median ratio of
 their processor times. The rows for reading leave out the imports; the others are whole programs.
+
+The file has 18 columns of numbers, one of categories, and a label. In whole programs, RoleML has four
+clients.
 """
 
 from __future__ import annotations

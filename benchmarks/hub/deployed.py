@@ -7,6 +7,9 @@ sets both. RabbitMQ and openssl must be installed. All programs listen only on l
 
 The model is one array, and training adds 1 to it, so all measured time is overhead. The time runs from the
 start of the submitting program until it has ended, with the model on disk.
+
+RoleML also validates and writes checkpoints in each round. Flower has no download, since its server writes
+the file.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@
 Each checkout has a hub and three sites with 300 rows each. They train `mlp` for one round, with secure
 aggregation and a final test, and then predict with the delivered model. The checkouts take turns. RabbitMQ
 must be installed. All programs listen only on loopback.
+
+The figures are medians over the sites and turns. For the manual, use the packages that `make demo` installs.
 """
 
 from __future__ import annotations

@@ -16,6 +16,9 @@ in both directions.
 
 A third run, plain and with a tenth of the sites, shows which costs grow with the fleet. With 1,000 sites,
 the machine needs about 14 GB of free memory.
+
+The smaller run has 12 rounds. The bytes of idle and resting sites exclude the trial login that a site makes
+every ten minutes.
 """
 
 from __future__ import annotations

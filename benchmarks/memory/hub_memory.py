@@ -5,6 +5,8 @@
 This starts a private RabbitMQ, a hub, and sites with unequal data. The model has layers of 4 MB. A copy is
 the growth of a machine's peak memory over the same run with a tiny model, divided by the model's size.
 Pages that a file on disk backs do not count.
+
+A run has three rounds. With `small`, it has 22, so that the hub fills its history of changes.
 """
 
 from __future__ import annotations

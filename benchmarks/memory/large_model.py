@@ -6,6 +6,9 @@ The model has random weights in layers of 4 MB, and the clients have unequal num
 simulation runs in a new process on two cores. A copy is the growth of the peak memory beyond the user's own
 module, divided by the model's size. Pages that a file on disk backs do not count, since the kernel can drop
 them. `hub_memory.py` measures a hub and its sites.
+
+A run has three rounds. "With mapped files", a shared page counts once for each role that reads it, as in
+`top`. Both figures count the frozen base that way, although it exists only once.
 """
 
 from __future__ import annotations

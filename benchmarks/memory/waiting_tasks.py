@@ -4,6 +4,9 @@
 
 The callee is a process with `concurrency=1`. Its first task blocks until all others have arrived, and then
 all of them run. This starts a private RabbitMQ, and needs 30 GB of free disk space. It works only on Linux.
+
+The caller's cost is the median of nine tasks. A copy of 5 MB is in memory, and larger ones are in files. The
+caller makes it after handing over the last chunk, so the callee does not wait. A group call needs one copy.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Three pairs of actors take turns, so that a loaded machine slows all of them alike. The account of the first
 pair is idle, the second works for a coordinator's round, and the third is also recorded.
+
+The calls run one after the other, which is the most expensive case.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ targets. The absolute figures depend on the machine and its load.
 
 Without a URL, it starts a broker like the tests. `--targets` measures only the project's targets for speed.
 Tasks are compared with Celery, if that is installed: see `celery_peer.py`.
+
+The rows for large payloads vary the most, because the raw program's time depends on how often its process
+gets new memory from the system. `--only starters` starts actors from several threads.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Clients have signing keys. They run one after the other, without a broker; every message passes through the
 codec. The training is measured once, apart from the rest.
+
+Of 1,000 clients, only the ten measured ones compute masks, each for 98 neighbours. The additional download
+consists of keys and shares.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The two take turns, each in a new process. The models are those of `federated.py`.
 
     python -m benchmarks.simulations.batching [--quick] [--turns 3]
+
+Each client has 500 samples in batches of 10. The models are a logistic regression, two layers of 64 units,
+and eight layers of 32 units.
 """
 
 from __future__ import annotations

@@ -4,6 +4,14 @@
 
 The programs take turns, each in a new process. RoleML has its default settings. pfl-research runs with one
 thread of torch and with all, and the faster of the two counts.
+
+Within an epoch, a thread is "waiting" while it is blocked on the GIL, or on torch's random generator for
+dropout. "Between epochs", a core merges updates, or is idle until the round's last client has finished.
+"Start and end" check the data and the model, and write the run's folder.
+
+The speed on 32 cores is an estimate. It applies Amdahl's law to the "serial share": the share of a run's CPU
+time outside the clients' epochs. It assumes 32 workers with equal work in each round, and ignores the
+messages to them. The serial share includes the start of these short runs, so longer runs should gain more.
 """
 
 from __future__ import annotations

@@ -7,6 +7,10 @@ the start and the end of the clients, but no imports. Memory is the largest resi
     python -m benchmarks.simulations.simulation [--quick] [--turns 3]
 
 The second form leaves out the peers that are not installed: see `benchmarks/peers.txt`.
+
+"Logistic" has 100 rounds, and "two layers" has 64 hidden units and 50 rounds. Their clients do not test.
+Training is less than half of a client's cost, and uses one core. The rest creates the client and its dataset,
+checks the shared model and the update, sums exactly, and records the metrics.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ FedBuff. Two more runs have one round, which begins at once, or after all phones
 A small run on both clocks shows how well they agree.
 
     python -m benchmarks.simulations.week [--quick] [--json FILE]
+
+The week ends with the first round after seven days. Its time includes the checks, startup, and writing the
+metrics.
 """
 
 from __future__ import annotations

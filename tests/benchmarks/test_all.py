@@ -89,6 +89,12 @@ def test_figures_without_targets_are_written_between_the_marks_of_the_page(tmp_p
     ]
 
 
+def test_only_the_manual_omits_the_details() -> None:
+    now = run(row("call", 1.2), row("1000 idle actors: threads each", 0.01))
+    assert bench.figures(now, "broker").splitlines()[4:] == ["| call | 1.20 |  |"]
+    assert "threads each" in bench.table(now)
+
+
 def test_the_plot_takes_each_programs_seconds_from_the_last_full_run() -> None:
     outdated = [row("25 MB: RoleML / Flower", 1.0, absolute="9.0 s / 9.0 s")]
     current = [

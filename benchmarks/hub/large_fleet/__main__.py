@@ -9,6 +9,8 @@ with its own broker user. All enrol during the benchmark, and 2% of them after t
 The run is open. It trains `mlp` with secure aggregation, in a new process at each drawn site, and delivers
 the model to all. The hub's CPU time includes the run's server. A site that stands by checks in every two
 minutes, whether anything happens or not. So the cost of a round is also given without that load.
+
+The broker's URL has `heartbeat=60`, and its management statistics are off.
 """
 
 from __future__ import annotations
