@@ -5,7 +5,22 @@ incarnation of their sender, and the transport names the one that has ended. Sub
 controls refer to an `Incarnation`, so news about another one does not affect them.
 
 Actors of 1.0.0 and earlier name none in their messages. Their incarnations have an empty id, and all news
-about such an actor counts for its current incarnation.
+about such an actor counts for its current incarnation. Such an actor recognises a restarted subscriber by a
+number from the clock.
+
+The log shows each change of a record at the level DEBUG. News has these effects:
+
+- A control, or the answer to one: its sender is the current incarnation. If that supersedes a subscriber, the
+  actor asks which of the two is running.
+- The announcement "down": that incarnation has stopped after all its events, unless the header `unsent` says
+  otherwise. Only its own subscriptions end.
+- A last will, unless its process returns: that incarnation is lost. Its subscribers are warned, unless an
+  event's number proves that nothing is missing.
+- A lost connection of this actor: each of its subscriptions is in doubt, until an event's number shows what
+  it has missed.
+- A returned ping: no incarnation is connected. The actor is down, and its pending services fail.
+
+A source also checks a subscriber that may have ended before the source began to watch it.
 """
 
 from __future__ import annotations

@@ -6,8 +6,9 @@ callers ask for the outcome when an actor returns, along the same route as the r
 schedule for requests that are merely overdue.
 
 Announcements can be late: they wait behind the chunks in the queue of this process, while a successor's
-controls pass them. So a "down" counts immediately only if nothing may depend on a successor. Otherwise, a
-ping decides, as it does after a last will.
+controls pass them. So a "down" counts immediately only if nothing may depend on a successor: no request to
+that actor is pending, and no other incarnation has sent a control. Otherwise, a ping decides, as it does
+after a last will.
 """
 
 from __future__ import annotations
