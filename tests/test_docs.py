@@ -7,7 +7,6 @@ import configparser
 import importlib.util
 import json
 import re
-import runpy
 import shlex
 import signal
 from functools import cache
@@ -231,15 +230,13 @@ def test_the_architectures_with_code_at_the_clients_follow_a_schedule(
 
 
 @pytest.mark.extra
-def test_the_recipe_for_an_odds_ratio_gives_that_of_the_contingency_table(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    Path("recipe.py").write_text(program_of(DOCS / "reference/scikit-learn.md"), encoding="utf-8")
-    recipe = runpy.run_path("recipe.py")
-    count = recipe["rows"].count
-    odds = {drug: count((drug, 1)) / count((drug, 0)) for drug in ("no", "yes")}
-    assert recipe["odds_ratio"] == pytest.approx(odds["yes"] / odds["no"], rel=0.01)
+def test_the_recipe_for_an_odds_ratio_gives_that_of_the_contingency_table(tmp_path: Path) -> None:
+    (tmp_path / "recipe.py").write_text(program_of(DOCS / "reference/scikit-learn.md"), encoding="utf-8")
+    code, said = run_program(tmp_path, "recipe")
+    assert code == 0, said
+    treated_odds = 150 / 300
+    untreated_odds = 50 / 400
+    assert float(said.split()[-1]) == treated_odds / untreated_odds
 
 
 def test_each_reason_not_to_run_a_command_and_each_expected_output_is_used() -> None:
