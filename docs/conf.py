@@ -6,6 +6,7 @@ import contextlib
 import hashlib
 import importlib
 import io
+import itertools
 import os
 import re
 import shutil
@@ -57,6 +58,14 @@ def from_google_style(app, what, name, obj, options, lines):
     if what not in ("attribute", "data", "property"):
         config = Config(napoleon_use_ivar=True)
         lines[:] = GoogleDocstring(lines, config, app, what, name, obj, options).lines()
+
+
+def omit_file_guide(app, what, name, obj, options, lines):
+    """End a package's docstring before the first paragraph that names a file, which is for contributors."""
+    if what == "module":
+        paragraphs = "\n".join(lines).split("\n\n")
+        for_users = itertools.takewhile(lambda paragraph: ".py`" not in paragraph, paragraphs)
+        lines[:] = [*"\n\n".join(for_users).splitlines(), ""]
 
 
 def copy_error_pages(app):
@@ -125,4 +134,5 @@ def setup(app):
     app.connect("builder-inited", copy_error_pages)
     app.connect("builder-inited", copy_pages_beside_programs)
     app.connect("source-read", complete)
+    app.connect("autodoc-process-docstring", omit_file_guide)
     app.connect("autodoc-process-docstring", from_google_style)

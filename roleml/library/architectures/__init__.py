@@ -3,7 +3,7 @@
 Each has a file with its roles, and with an `Architecture` that places these roles on actors.
 See docs/methods/architectures.md and docs/write-roles/plug-into-train.md.
 
-A new architecture also needs a row in `registry.py`. `turns.py` paces the architectures without rounds.
+`registry.py` lists the built-in architectures, and `turns.py` paces those without rounds.
 Gossip's algorithms are in `gossip_rounds.py` and `gossip_push.py`.
 """
 
