@@ -3,6 +3,8 @@
 One client has 100,000 readings. A round is an epoch over windows in batches of 32, and a validation. Its time
 is the difference between runs of four rounds and of one, so reading and the final test do not count. RoleML
 and the loop take turns, and the median of their ratios counts. Set `OMP_NUM_THREADS=1`.
+
+The loops check nothing, and do not clip gradients.
 """
 
 from __future__ import annotations
