@@ -2,6 +2,7 @@
 
 A class declares what it supports in attributes, such as `is_plain_mean`. A subclass need not declare
 anything, and an inherited declaration may be wrong for the methods that it overrides. `declared` knows which.
+Give each new declaration a row in `_IMPLIED`.
 
 Elsewhere, never test which module defines a class, or whether it overrides a method. The exceptions are:
 

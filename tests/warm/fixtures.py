@@ -13,7 +13,9 @@ A warm start differs from a cold one, so the following tests need the mark `cold
 - Tests that a seed repeats a run, since all programs hash texts alike, and share the addresses of objects.
 - Tests of the words that a site's censor lets through, since it learns them from the imported modules.
 
-If several tests share a fixture that starts programs, mark their whole file.
+If several tests share a fixture that starts programs, mark their whole file. If you suspect a warm start,
+run pytest with `--cold-starts`. A warm start hides missing imports, so each command also needs a row in
+`tests/cli/test_cold_starts.py`.
 """
 
 from __future__ import annotations
