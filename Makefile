@@ -58,7 +58,7 @@ test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also wit
 test-system: $(VENV)/.compiled broker browser bubblewrap node ## the tests that start brokers, programs or a browser
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "system and not long" $(ARGS)
 
-test-long: $(VENV)/.compiled broker browser bubblewrap node ## weekly, and before a release: long scenarios, the further rows of large matrices, and older releases (up to half an hour)
+test-long: $(VENV)/.compiled broker browser bubblewrap node ## weekly, and before a release: long scenarios, the further rows of large matrices, and older releases (25 to 50 minutes)
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m long $(ARGS)
 
 # The linters run beside pytest. If one of the two fails, the other still runs. The output of the linters comes last, and
