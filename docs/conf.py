@@ -60,7 +60,9 @@ def from_google_style(app, what, name, obj, options, lines):
         lines[:] = GoogleDocstring(lines, config, app, what, name, obj, options).lines()
 
 
-def omit_file_guide(app, what, name, obj, options, lines):
+def omit_file_guide(
+    app: object, what: str, name: str, obj: object, options: object, lines: list[str]
+) -> None:
     """End a package's docstring before the first paragraph that names a file, which is for contributors."""
     if what == "module":
         paragraphs = "\n".join(lines).split("\n\n")
