@@ -27,6 +27,7 @@ RELEASES = (
     "bb80bcb1",
     "5bfe1437",
     "5f2fac48",
+    "701e8d16",
 )
 LAST_RELEASE = RELEASES[-1]
 

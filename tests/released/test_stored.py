@@ -96,6 +96,8 @@ OPENED = [
     ("5bfe143", "empty answers predictors caveats listing delivered"),
     ("5f2fac4", "forecast detector layers own"),
     ("5f2fac4", "predictors continued reports listing delivered"),
+    ("701e8d1", "live machines tuned momentum"),
+    ("701e8d1", "predictors continued exports reports listing delivered"),
 ]
 OPENED_WITH_SECRETS = [
     ("5c1518a", "keys hub"),
@@ -104,6 +106,7 @@ OPENED_WITH_SECRETS = [
     ("bb80bcb", "endpoint hub"),
     ("5bfe143", "audit_logs hub"),
     ("5f2fac4", "audit_logs hub"),
+    ("701e8d1", "audit_logs hub"),
 ]
 
 

@@ -163,7 +163,10 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("open runs", {"per_round": 2, "fleet": {"open": True, "draw_seed": -1}}),  # only the hub needs the key
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = {"resample", "latest", "bad_lines", "calibrate", "personalize_copy", "reset_optimizer"}
+UNRELEASED: set[str] = set()
+RELEASE_1_2_0 = "5f2fac48"
+#: the features of `REFUSED` that 1.2.0 lacks
+NEW_IN_1_3_0 = {"resample", "latest", "bad_lines", "calibrate", "personalize_copy", "reset_optimizer"}
 RELEASE_1_1_0 = "5bfe1437"
 #: the features of `REFUSED` that 1.1.0 lacks
 NEW_IN_1_2_0 = {
@@ -225,7 +228,12 @@ def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
 
     # A site checks the features first. It then refuses code that its owner has not allowed.
     has_feature = "accepted|is not allowed here, and the run is not signed"
-    for version, features in [(RELEASE_1_1_0, NEW_IN_1_2_0 | UNRELEASED), (LAST_RELEASE, UNRELEASED)]:
+    lacking = {
+        RELEASE_1_1_0: NEW_IN_1_2_0 | NEW_IN_1_3_0 | UNRELEASED,
+        RELEASE_1_2_0: NEW_IN_1_3_0 | UNRELEASED,
+        LAST_RELEASE: UNRELEASED,
+    }
+    for version, features in lacking.items():
         missing = [f"later RoleML for .*{feature}" for feature in features]
         refusals = {answer: rf"{answer} \(version \d+\.\d+\.\d+\)" for answer in missing}
         _, *lines = judge(package_of(version), len(runs))
