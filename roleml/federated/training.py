@@ -31,6 +31,7 @@ from roleml.runs.statistics.result import Statistics
 from roleml.shared.importing import importing_from
 from roleml.shared.named import Named, as_named, as_plain
 from roleml.shared.output import fitted, showing_progress
+from roleml.shared.signatures import signature_of
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, Outcome, run
 from roleml.simulation.front_end import FrontEnd
@@ -337,7 +338,7 @@ def _is_path_or_fraction(value: Any) -> bool:
 
 def _document_options(function: Callable[..., Any], fields: Mapping[str, Field]) -> None:
     """Add each option in `fields` to a function's signature and docstring, for `help()` and notebooks."""
-    signature = inspect.signature(function)
+    signature = signature_of(function)
     parameters = list(signature.parameters.values())[:-1]
     for name, field in fields.items():
         if name not in signature.parameters:

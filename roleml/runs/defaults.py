@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.names import SHORT_NAMES
 from roleml.shared.importing import as_definition
+from roleml.shared.signatures import signature_of
 
 _CALLABLE_KEYS = ("constructor", "class", "type")
 _SHORT_NAME_BY_PATH = {dotted: short for short, dotted in SHORT_NAMES.items()}
@@ -160,7 +161,7 @@ def _default_arguments(target: Any) -> dict[str, Any]:
     all_defaults: dict[str, Any] = {}
     for owner in target.__mro__ if inspect.isclass(target) else [target]:
         try:
-            parameters = inspect.signature(owner).parameters.values()
+            parameters = signature_of(owner).parameters.values()
         except (TypeError, ValueError):  # it is not written in Python
             break
         defaults = {

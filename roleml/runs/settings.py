@@ -6,13 +6,13 @@ configuration may lack the value, if it is an argument that a class accepts.
 
 from __future__ import annotations
 
-import inspect
 import itertools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from roleml.shared.errors import RoleMLError
 from roleml.shared.importing import importing_from, load_definition
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import nearest, row_filter_advice
 from roleml.shared.types import is_type
 
@@ -194,7 +194,7 @@ def unset_arguments(
         if given is None or not setting.within(owner_name):
             continue
         try:
-            parameters = inspect.signature(load_definition(given)).parameters.values()
+            parameters = signature_of(load_definition(given)).parameters.values()
         except (TypeError, ValueError, ImportError, AttributeError):
             continue  # the run, or `roleml check`, will report the error
         key = _ARGUMENT_KEYS[_is_element(setting.path)]

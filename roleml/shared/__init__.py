@@ -3,6 +3,7 @@
 - `limits.py` defines the limits of input. A test compares it with docs/reference/limits.md.
 - `replacing.py` writes a file safely: it writes a draft, and renames it.
 - `spool.py` keeps large messages and models on disk.
+- `signatures.py` reads signatures and annotations, also those that Python cannot evaluate.
 - `forks.py` resets the state that a forked child must not inherit.
 
 These modules hide the differences between operating systems:

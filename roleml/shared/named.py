@@ -20,6 +20,7 @@ from functools import singledispatch
 from typing import Any
 
 from roleml.names import released_name
+from roleml.shared.signatures import explaining_annotation_errors
 
 #: the beginning of the names of objects that cannot be imported
 UNSAVED = "<python>."
@@ -97,7 +98,8 @@ def _pickled(value: Any, base: Any) -> bytes:
                 return pkgutil.resolve_name, (":".join(path),)
             return super().reducer_override(each) if hasattr(base, "reducer_override") else NotImplemented
 
-    Pickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL).dump(value)
+    with explaining_annotation_errors():
+        Pickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL).dump(value)
     return file.getvalue()
 
 

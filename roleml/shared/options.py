@@ -14,10 +14,11 @@ import sys
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import lru_cache
-from types import SimpleNamespace, UnionType
-from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
+from types import UnionType
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 from roleml.shared.errors import option_error
+from roleml.shared.signatures import annotations_of, evaluate_annotation
 
 #: "read": the run uses their values. "grouping": they only tell which rows belong together. "described": the
 #: option says how to read them, if the run does. "ignored": the run leaves them out.
@@ -158,7 +159,7 @@ def declared_options(cls: type) -> tuple[DeclaredOption, ...]:
     """Return the fields of a class and of its bases that are annotated with an `Option`."""
     hints = {}
     for base in reversed(cls.__mro__):
-        for name, annotation in inspect.get_annotations(base).items():
+        for name, annotation in annotations_of(base).items():
             hints[name] = _evaluate_annotation(annotation, base)
     options = []
     for name, hint in hints.items():
@@ -183,9 +184,8 @@ def _evaluate_annotation(annotation: Any, owner: type) -> Any:
     if not isinstance(annotation, str):
         return annotation
     module_names = getattr(sys.modules.get(owner.__module__), "__dict__", {})
-    holder = SimpleNamespace(__annotations__={"field": annotation})
     try:
-        return get_type_hints(holder, {**vars(owner), **module_names}, include_extras=True)["field"]
+        return evaluate_annotation(annotation, {**vars(owner), **module_names})
     except (NameError, AttributeError, TypeError, SyntaxError):
         # a script's class that was pickled for another process does not find the script's imports there
         is_at_home = owner.__qualname__.partition(".")[0] in module_names

@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import Problems, UnknownKeyError, WrongTypeError
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 
 if TYPE_CHECKING:
@@ -48,6 +49,6 @@ def check_arguments(
 def _keywords(function: Callable[..., Any]) -> tuple[dict[str, inspect.Parameter], bool]:
     """Return the parameters that can be given by name, and whether the function takes any others, too."""
     # the called function's own signature, not the wrapped one's: a wrapper may take more or fewer arguments
-    parameters = inspect.signature(function, follow_wrapped=False).parameters.values()
+    parameters = signature_of(function, follow_wrapped=False).parameters.values()
     by_name = {p.name: p for p in parameters if p.kind in (p.POSITIONAL_OR_KEYWORD, p.KEYWORD_ONLY)}
     return by_name, any(p.kind is p.VAR_KEYWORD for p in parameters)

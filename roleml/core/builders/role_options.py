@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import lru_cache
-from types import NoneType, SimpleNamespace
-from typing import TYPE_CHECKING, Any, NamedTuple, get_args, get_type_hints
+from types import NoneType
+from typing import TYPE_CHECKING, Any, NamedTuple, get_args
 
 from roleml.core.builders.errors import Problems, WrongTypeError
 from roleml.core.builders.value_types import Either, Flag, Kind, ListOf, Text, kind_of, shown
+from roleml.shared.signatures import parameter_type, signature_of
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
@@ -50,23 +51,14 @@ def check_option_types(
 def _option(cls: type, name: str) -> _Option | None:
     """Return the nearest declaration of an option. A constructor may pass `**kwargs` on to its base class."""
     for constructor in filter(inspect.isfunction, (vars(each).get("__init__") for each in cls.__mro__)):
-        parameters = inspect.signature(constructor, follow_wrapped=False).parameters
+        parameters = signature_of(constructor, follow_wrapped=False).parameters
         found = parameters.get(name)
         if found is not None and found.kind in (found.POSITIONAL_OR_KEYWORD, found.KEYWORD_ONLY):
-            hint = _evaluated(found.annotation, constructor)
+            hint = parameter_type(found, constructor)
             return _Option(kind_of(hint), found.default is None or NoneType in get_args(hint))
         if all(each.kind is not each.VAR_KEYWORD for each in parameters.values()):
             break
     return None
-
-
-def _evaluated(annotation: Any, function: Callable[..., Any]) -> Any:
-    """Evaluate one annotation of a function, regardless of errors in the others."""
-    alone = SimpleNamespace(__annotations__={"option": annotation})
-    try:
-        return get_type_hints(alone, function.__globals__, include_extras=True)["option"]
-    except Exception:  # noqa: BLE001  # any text may be an annotation, and Python itself never runs it
-        return Any
 
 
 def _is_plain(value: Any) -> bool:

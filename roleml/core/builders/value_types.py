@@ -22,7 +22,7 @@ from typing import (
     Union,
     get_args,
     get_origin,
-    get_type_hints,
+    get_type_hints,  # noqa: TID251  # only for our own classes
     runtime_checkable,
 )
 

@@ -14,6 +14,7 @@ from typing import Any, Literal, TypeVar, get_args, overload
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, EventSubscriptionMode, Message, Payloads
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 
 Handler = TypeVar("Handler", bound=Callable[..., Any])
@@ -135,7 +136,7 @@ def _check_function(method: Any, number: int, called: str, hint: str = "", *, pa
     if not isinstance(method, FunctionType):
         return
     # Check the function's own signature: the wrapper that a decorator returns must accept the call itself.
-    signature = inspect.signature(method, follow_wrapped=False)
+    signature = signature_of(method, follow_wrapped=False)
     bind = signature.bind_partial if partial else signature.bind
     try:
         bind(*[None] * number)
@@ -150,7 +151,7 @@ def _accepted(method: Callable[..., Any]) -> frozenset[str] | None:
     """
     names: set[str] = set()
     while isinstance(method, FunctionType):
-        parameters = list(inspect.signature(method, follow_wrapped=False).parameters.values())
+        parameters = list(signature_of(method, follow_wrapped=False).parameters.values())
         names |= {each.name for each in parameters[2:] if each.kind is each.POSITIONAL_OR_KEYWORD}
         names |= {each.name for each in parameters if each.kind is each.KEYWORD_ONLY}
         if all(each.kind is not each.VAR_KEYWORD for each in parameters):

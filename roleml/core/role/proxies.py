@@ -12,6 +12,7 @@ from typing import Annotated, Any, Final, Protocol, TypeVar
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Args, Payloads, TaskInvocation
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 
 T = TypeVar("T")
@@ -65,10 +66,10 @@ def _call(
     role: _Caller, target: str | RoleInstanceID, name: str, method: Callable[..., Any]
 ) -> Callable[..., Any]:
     """Return a function that calls the channel and has the parameters of the method."""
-    signature = inspect.signature(method)
+    signature = signature_of(method)
     signature = signature.replace(parameters=list(signature.parameters.values())[1:])  # without self
     try:
-        hints = typing.get_type_hints(method, include_extras=True)
+        hints = typing.get_type_hints(method, include_extras=True)  # noqa: TID251  # a proxy needs them all
     except NameError as e:
         raise TypeError(
             f"{method.__qualname__}: {e}; import the names in its annotations also at run time"

@@ -42,6 +42,7 @@ from roleml.library.updates.step import Cohort, Stage
 from roleml.shared.collections.merger import KeyValueMerger, ValueMerger
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_of
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 
 T = TypeVar("T")
@@ -193,7 +194,7 @@ class _CoordinatorCheck:
             cls = merger.cls
         if not isinstance(cls, type) or not issubclass(cls, ValueMerger | KeyValueMerger):
             return True
-        parameters = inspect.signature(cls).parameters
+        parameters = signature_of(cls).parameters
         weighted = "weights" in parameters
         # other mergers may have another name for the weights, or work both ways
         if weighted:
@@ -379,7 +380,7 @@ def _has_our_downloads(role: RoleView) -> bool:
     """Return True if a role's option `downloads` is the library's. A subclass may give it its own meaning."""
     classes = (role.cls or object).__mro__
     declaring = (cls for cls in classes if "__init__" in vars(cls) and cls is not object)
-    first = next((cls for cls in declaring if "downloads" in inspect.signature(cls).parameters), None)
+    first = next((cls for cls in declaring if "downloads" in signature_of(cls).parameters), None)
     return first in (FLCoordinator, Root)
 
 
@@ -418,10 +419,10 @@ def _build_role(cls: type[T], role: RoleView, **replacements: Any) -> T:
 
     `replacements` take the place of the options with their names.
     """
-    parameters = inspect.signature(cls).parameters
+    parameters = signature_of(cls).parameters
     options = {name: value for name, value in role.options.items() if name in parameters}
     options.pop("downloads", None)  # `_check_downloads` knows whose option it is
     if cls is Coordinator and role.cls not in (None, cls):  # a subclass may give these its own meaning
-        for name in vars(Participation()).keys() & inspect.signature(role.cls or cls).parameters.keys():
+        for name in vars(Participation()).keys() & signature_of(role.cls or cls).parameters.keys():
             options.pop(name, None)
     return cls(**options | replacements)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Mapping
 from typing import Any
 
@@ -14,6 +13,7 @@ from roleml.library.architectures.local import Local
 from roleml.library.architectures.pooled import Pooled
 from roleml.library.architectures.server import Server
 from roleml.shared.importing import as_definition
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 
 ARCHITECTURES: dict[str, type[Architecture]] = {
@@ -73,7 +73,7 @@ def make_architecture(spec: Any) -> Architecture:
 
 def _refuse_unknown_options(options: Mapping[str, Any], cls: type) -> None:
     """Raise TypeError for an option that the architecture's constructor does not take."""
-    known = inspect.signature(cls).parameters
+    known = signature_of(cls).parameters
     if not any(each.kind is each.VAR_KEYWORD for each in known.values()):
         for name in sorted(map(str, options.keys() - known.keys())):
             if known:

@@ -12,6 +12,7 @@ from roleml.library.conductor.clients import ClientNames
 from roleml.library.frameworks.table import framework_of
 from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, as_plain
+from roleml.shared.signatures import signature_of
 
 __all__ = ["ClientNames", "Setup"]
 
@@ -91,7 +92,7 @@ def _is_required(argument: str, role_class: type | str) -> bool:
     if isinstance(role_class, str) and "." in role_class:
         role_class = as_definition(role_class)
     for cls in getattr(role_class, "__mro__", ()):
-        parameters = inspect.signature(cls.__init__).parameters
+        parameters = signature_of(cls.__init__).parameters
         if argument in parameters:
             return parameters[argument].default is inspect.Parameter.empty
         if not any(each.kind is each.VAR_KEYWORD for each in parameters.values()):

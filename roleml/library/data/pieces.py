@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import os
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -45,6 +44,7 @@ from roleml.library.models.conversations import is_list_of_messages
 from roleml.library.models.recognition import is_data_module, is_data_module_class
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load_definition
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean, nearest
 
 #: the parts in a client's tuple, by its length
@@ -314,7 +314,7 @@ def _check_function(function: Any, part: str | None) -> None:
             part or "data", f"is the class of a data module; pass an instance, such as {function.__name__}()"
         )
     try:
-        inspect.signature(function).bind(0)
+        signature_of(function).bind(0)
     except TypeError as error:
         raise option_error(
             part or "data",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -12,6 +11,7 @@ from roleml.library.frameworks.stored_code import completed, without_objects
 from roleml.library.frameworks.trial import Arguments, ModelTask, Trial
 from roleml.library.models.elements import build_model
 from roleml.shared.importing import as_definition
+from roleml.shared.signatures import signature_of
 
 if TYPE_CHECKING:
     from roleml.library.data.data import Data
@@ -70,7 +70,7 @@ class Framework:
     @property
     def follows_lr_schedule(self) -> bool:
         """False if the wrapper's method `train` would ignore the learning rate of a round."""
-        return self.applies_lr or "lr" in inspect.signature(as_definition(self.wrapper).train).parameters
+        return self.applies_lr or "lr" in signature_of(as_definition(self.wrapper).train).parameters
 
     def is_model(self, value: Any) -> bool:
         """Tell whether a value is a built model of this kind, without importing its package."""
@@ -85,7 +85,7 @@ class Framework:
 
         This may be called for several formats of batches, so it must not train the model.
         """
-        parameters = inspect.signature(as_definition(self.wrapper)).parameters
+        parameters = signature_of(as_definition(self.wrapper)).parameters
         trial.refuse({*trial.training_arguments, "scale_target"} - parameters.keys(), "on this model")
         return trial.source_arguments(self.model_key) | trial.task_arguments | trial.training_arguments
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -15,6 +14,7 @@ from roleml.names import SHORT_NAMES
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED
+from roleml.shared.signatures import signature_of
 
 #: the most units in the middle layer of the autoencoder that `mlp` is by default
 _WIDEST_BOTTLENECK = 16
@@ -42,7 +42,7 @@ class OwnClass(Framework):
     def wrap(self, trial: Trial) -> Arguments:
         cls = trial.definition
         name = trial.options.model
-        parameters = inspect.signature(cls).parameters
+        parameters = signature_of(cls).parameters
         takes_task = getattr(cls, "takes_task", False) is True and {"task", "scale"} <= parameters.keys()
         unused = TRAINING_OPTIONS - parameters.keys()
         if not takes_task:

@@ -13,6 +13,7 @@ from roleml.library.frameworks.specimens import Specimen, Specimens
 from roleml.library.models.device_facts import device_of_module
 from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.shared.errors import option_error
+from roleml.shared.signatures import signature_of
 
 if TYPE_CHECKING:
     from roleml.library.data.common.schema import Schema
@@ -199,7 +200,7 @@ class Trial:
             if not shape:
                 sizes = {name: size for name, size in sizes.items() if name in _OUTPUT_PARAMETERS}
             sizes |= {name: self.schema.outputs for name in _OUTPUT_PARAMETERS if _is_required(factory, name)}
-        signature = inspect.signature(factory)
+        signature = signature_of(factory)
         arguments = {
             name: size
             for name, size in sizes.items()
@@ -225,5 +226,5 @@ class Trial:
 
 def _is_required(factory: Any, name: str) -> bool:
     """Return True if a class or function has a parameter `name` without a default."""
-    parameter = inspect.signature(factory).parameters.get(name)
+    parameter = signature_of(factory).parameters.get(name)
     return parameter is not None and parameter.default is parameter.empty

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import logging
 from collections.abc import Mapping
 from typing import Any
@@ -10,6 +9,7 @@ from typing import Any
 from roleml.core.advisories import OptionalSearch
 from roleml.core.logs import warn_once
 from roleml.shared.errors import option_error
+from roleml.shared.signatures import signature_of
 
 logger = logging.getLogger("roleml.models")
 
@@ -25,7 +25,7 @@ def takes_named_parameters(optimizer: Any) -> bool:
     """Return True if `optimizer` is a function or class whose first parameter is `named_parameters`."""
     if not callable(optimizer):
         return False
-    return next(iter(inspect.signature(optimizer).parameters), None) == "named_parameters"
+    return next(iter(signature_of(optimizer).parameters), None) == "named_parameters"
 
 
 def options_for_group(options: Mapping[str, Any], group_lr: Any) -> Mapping[str, Any]:

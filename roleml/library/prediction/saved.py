@@ -6,7 +6,6 @@ and of scikit-learn's linear models and perceptrons. The caller has to pass all 
 
 from __future__ import annotations
 
-import inspect
 import json
 import re
 from collections.abc import Mapping, Set
@@ -43,6 +42,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, as_plain
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 
 Config = dict[str, Any]
@@ -219,7 +219,7 @@ def predictor_of(
     element = model_element(description["model"], model, model_args or {})
     device = device or device_of_module(model)
     if device is not None:
-        if "device" not in inspect.signature(as_definition(element["class"])).parameters:
+        if "device" not in signature_of(as_definition(element["class"])).parameters:
             raise _needless_device_error()
         element["constructor_args"]["device"] = str(device)
     found = build_model(element)

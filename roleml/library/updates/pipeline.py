@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import logging
 import zlib
 from collections.abc import Mapping, Sequence
@@ -37,6 +36,7 @@ from roleml.library.updates.step import Cohort, Stage, Step, Transfer
 from roleml.messaging.codec import register_dataclass
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_class
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 
 logger = logging.getLogger("roleml.updates")
@@ -113,7 +113,7 @@ class StepSpec:
     @property
     def arguments(self) -> dict[str, Any]:
         """The options, with the defaults of all others. Raises TypeError if there is no such option."""
-        bound = inspect.signature(self.cls).bind(**self.options)
+        bound = signature_of(self.cls).bind(**self.options)
         bound.apply_defaults()
         return bound.arguments
 
@@ -177,7 +177,7 @@ def _read(step: Any) -> StepSpec:
     try:
         _ = spec.arguments
     except TypeError as error:
-        known = ", ".join(inspect.signature(cls).parameters) or "none"
+        known = ", ".join(signature_of(cls).parameters) or "none"
         raise TypeError(f"the options of step {name!r} are wrong: {error}; it has: {known}") from error
     return spec
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import dataclasses
 import difflib
 import functools
-import inspect
 import operator
 import sys
 from collections.abc import Iterable
@@ -20,6 +19,7 @@ from typing import Any, TypeVar, cast
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported, paired, shown
 from roleml.messaging.exceptions import DecodeError
 from roleml.names import released_name
+from roleml.shared.signatures import signature_of
 
 C = TypeVar("C", bound=type[Any])
 
@@ -42,7 +42,7 @@ def register_dataclass(cls: C) -> C:
     if "__dataclass_fields__" not in vars(cls):
         raise TypeError(f"register_dataclass needs a dataclass, got {cls!r}; put it above @dataclass")
     fields = {field.name for field in dataclasses.fields(cls)}
-    for parameter in inspect.signature(cls).parameters.values():
+    for parameter in signature_of(cls).parameters.values():
         if parameter.name not in fields and parameter.default is parameter.empty:
             raise TypeError(
                 f"{cls.__qualname__} cannot be sent: {parameter.name!r} of its constructor is not a field"

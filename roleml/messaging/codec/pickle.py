@@ -9,6 +9,7 @@ from typing import Any
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported
 from roleml.messaging.exceptions import DecodeError
 from roleml.shared.extras import install_command
+from roleml.shared.signatures import explaining_annotation_errors
 
 try:
     from cloudpickle import dumps as _dumps  # also takes lambdas, and the classes of a script
@@ -23,7 +24,8 @@ except ImportError:
 def _parts(value: Any, out: Encoding) -> Iterable[Any]:
     buffers: list[pickle.PickleBuffer] = []
     try:
-        data = _dumps(value, protocol=5, buffer_callback=buffers.append)
+        with explaining_annotation_errors():
+            data = _dumps(value, protocol=5, buffer_callback=buffers.append)
         views = [buffer.raw() for buffer in buffers]
     except Exception as error:  # any class may raise anything from its __reduce__
         raise Unsupported(f"pickle cannot encode it either: {error}{_HINT}") from error

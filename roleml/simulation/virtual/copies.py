@@ -21,6 +21,7 @@ import cloudpickle
 
 from roleml.messaging.codec.classes import register_dataclass, register_named_tuple, row_of_class
 from roleml.shared.named import Named, for_pickling
+from roleml.shared.signatures import explaining_annotation_errors
 
 
 class Copies:
@@ -36,7 +37,8 @@ class Copies:
         """Pickle a value for the child, with copies of the classes that the child cannot import."""
         file = io.BytesIO()
         pickler = _Pickler(file)
-        pickler.dump(value)
+        with explaining_annotation_errors():
+            pickler.dump(value)
         self._classes = list(pickler.copied)
         pickler.dump([_CopiedClass.of(each) for each in self._classes])  # it refers to the first part
         return file.getvalue()

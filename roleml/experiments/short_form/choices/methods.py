@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Mapping
 from typing import Any
 
@@ -18,6 +17,7 @@ from roleml.library.updates.pipeline import STEPS, StepSpec, read_steps
 from roleml.library.updates.step import Stage
 from roleml.shared.errors import option_error, reading_option
 from roleml.shared.importing import as_definition
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 
 UPDATES: dict[str, list[Any]] = {
@@ -129,7 +129,7 @@ def takes_optimizer(plan: PlanOptions) -> bool:
     Raises:
         TypeError: the function needs other arguments.
     """
-    signature = inspect.signature(as_definition(plan.options.fit))
+    signature = signature_of(as_definition(plan.options.fit))
     has_optimizer = "optimizer" in signature.parameters
     try:
         if has_optimizer:

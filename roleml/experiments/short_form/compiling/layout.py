@@ -6,7 +6,6 @@ run configuration.
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Mapping
 from typing import Any
 
@@ -24,6 +23,7 @@ from roleml.runs.settings import settings
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
+from roleml.shared.signatures import signature_of
 
 Config = dict[str, Any]
 
@@ -125,7 +125,7 @@ def _with_check_of_options(
     epochs = setup.options["epochs"]
     if epochs != 1 and elsewhere.isdisjoint(("epochs", "num_epochs")) and not _has_value(others, epochs):
         must_apply.append("epochs" if "epochs" in own else withheld("epochs", None))
-    parameters = inspect.signature(cls).parameters.values()
+    parameters = signature_of(cls).parameters.values()
     if not must_apply or not any(
         each.name == "must_apply" or each.kind is each.VAR_KEYWORD for each in parameters
     ):

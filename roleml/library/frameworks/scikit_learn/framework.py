@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import inspect
 import math
 import re
 import sys
@@ -30,6 +29,7 @@ from roleml.library.models.elements import is_instance_by_name
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import as_named, as_plain, with_objects
+from roleml.shared.signatures import signature_of
 
 _ESTIMATOR = re.compile(r"(sklearn\.(?:linear_model|neural_network))\.(?:\w+\.)*([A-Z]\w+)")
 
@@ -53,7 +53,7 @@ class ScikitLearn(Framework):
         example = trial.specimen.example
         arguments = trial.source_arguments(self.model_key)
         training = dict(trial.training_arguments)
-        if "lr" in training and trial.is_factory and "lr" in inspect.signature(trial.definition).parameters:
+        if "lr" in training and trial.is_factory and "lr" in signature_of(trial.definition).parameters:
             arguments.setdefault("arguments", {})["lr"] = training.pop("lr")
         unused = training.keys() - {"fit", "evaluate"}
         if not trial.options.fit:

@@ -9,6 +9,8 @@ import warnings
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from roleml.shared.signatures import signature_of
+
 #: The values of `corrects` in `Consensus` that make the rounds a solver. Earlier sites read them as True.
 FOR_ALL_ROUNDS = "for all rounds"
 UNTIL_CONVERGED = "until converged"
@@ -32,7 +34,7 @@ def has_sklearn_options(cls: Any) -> bool:
 
 def changed_options(estimator: Any) -> dict[str, Any]:
     """Return the options of an estimator that differ from their defaults."""
-    parameters = inspect.signature(type(estimator)).parameters
+    parameters = signature_of(type(estimator)).parameters
     options = estimator.get_params(deep=False)
     if _is_logistic(type(estimator)) and options.get("penalty", _UNSET) not in ("elasticnet", _UNSET):
         del options["l1_ratio"]  # it has no effect here, but would have one in another version
@@ -95,7 +97,7 @@ def _label_of_key(key: Any, labels: Sequence[Any]) -> Any:
 
 
 def _defaults_of(cls: Any) -> dict[str, Any]:
-    return {name: each.default for name, each in inspect.signature(cls).parameters.items()}
+    return {name: each.default for name, each in signature_of(cls).parameters.items()}
 
 
 def build_estimator(cls: Any, options: Mapping[str, Any]) -> Any:

@@ -37,6 +37,7 @@ from roleml.library.models.torch.normalisation import fixed_buffers
 from roleml.library.models.torch.residence import Residence, add_turns
 from roleml.library.models.torch.step_hooks import StepHooks
 from roleml.library.models.turns import RESIDENCE, offloads_idle_models
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import nearest
 
 logger = logging.getLogger("roleml.models")
@@ -384,12 +385,12 @@ def _constructor_signature(cls: type[SimpleTorchModel]) -> inspect.Signature:
 
     A class that defines its own `__init__` keeps the signature of that method.
     """
-    parameters = list(inspect.signature(cls.__init__).parameters.values())[1:]
+    parameters = list(signature_of(cls.__init__).parameters.values())[1:]
     if cls.__init__ is not SimpleTorchModel.__init__:
         return inspect.Signature(parameters)
     parameters = parameters[:-1]
     taken = {parameter.name for parameter in parameters}
-    for option in list(inspect.signature(cls.build_model).parameters.values())[1:]:
+    for option in list(signature_of(cls.build_model).parameters.values())[1:]:
         if option.kind is option.VAR_POSITIONAL or option.name in taken:
             continue
         if option.kind is not option.VAR_KEYWORD:

@@ -14,6 +14,7 @@ from torch import nn
 from roleml.library.models.fields import LABELS, Inputs, NamedPair, RawBatch
 from roleml.library.models.torch.batches import CLASS_LOSSES, ELEMENTWISE_LOSSES, as_batch, labels_for_loss
 from roleml.library.models.torch.devices import input_to_device
+from roleml.shared.signatures import signature_of
 
 #: the usual names of a parameter that takes all inputs in one dict
 WHOLE_BATCH_NAMES = ("batch", "inputs", "features", "sample", "data")
@@ -34,7 +35,7 @@ class CallSignature(NamedTuple):
     def of(function: Any) -> CallSignature:
         """Read the argument names and counts from the signature of a function, or of a module's `forward`."""
         try:
-            parameters = inspect.signature(getattr(function, "forward", function)).parameters.values()
+            parameters = signature_of(getattr(function, "forward", function)).parameters.values()
         except ValueError:  # compiled code
             return CallSignature([], 0, torch.inf, False)
         kinds = [parameter.kind for parameter in parameters]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextvars
-import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
@@ -59,6 +58,7 @@ from roleml.library.models.turns import fit_turn
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
+from roleml.shared.signatures import signature_of
 
 __all__ = [
     "LOSSES",
@@ -293,7 +293,7 @@ class ModuleModel(SimpleTorchXYModel):
             return super().train(data, **options)
         rng_state.forbid_lending()  # `fit` may call a built-in loop
         fit_options = {}
-        if "optimizer" in inspect.signature(self._fit).parameters:
+        if "optimizer" in signature_of(self._fit).parameters:
             fit_options["optimizer"] = self.optimizer
         with fit_turn(), self.adjusted(**options):
             result = self._fit(self.module.train(), TensorBatches(data, self.device), **fit_options)
@@ -688,7 +688,7 @@ def implied_lr(arguments: Mapping[str, Any]) -> dict[str, Any]:
         default_lr = None
     lr = (arguments.get("optimizer_args") or {}).get("lr", default_lr)
     if lr is None and callable(constructor):
-        lr = getattr(inspect.signature(constructor).parameters.get("lr"), "default", None)
+        lr = getattr(signature_of(constructor).parameters.get("lr"), "default", None)
     if not isinstance(lr, int | float):
         return {}
     return {"lr": lr}

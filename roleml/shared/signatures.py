@@ -1,0 +1,74 @@
+"""The signatures and annotations of functions and classes. The package reads them only through this module.
+
+From Python 3.14 on, an annotation is evaluated when somebody reads it. So it may name a class that is defined
+further down, or imported only for type checkers, and `inspect.signature` then raises NameError. The functions
+here give strings in that case, just as `from __future__ import annotations` would.
+"""
+
+from __future__ import annotations
+
+import inspect
+import pickle
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Return the signature of a callable, like `inspect.signature`, whatever its annotations name."""
+    try:
+        return inspect.signature(function, follow_wrapped=follow_wrapped)
+    except Exception:  # an annotation may be any expression
+        if sys.version_info >= (3, 14):
+            return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.STRING)
+        raise
+
+
+def annotations_of(cls: type) -> dict[str, Any]:
+    """Return the annotations in the body of a class, without those of its bases, whatever they name."""
+    try:
+        return inspect.get_annotations(cls)
+    except Exception:  # an annotation may be any expression
+        if sys.version_info >= (3, 14):
+            return inspect.get_annotations(cls, format=Format.STRING)
+        raise
+
+
+def evaluate_annotation(annotation: Any, names: dict[str, Any]) -> Any:
+    """Return the type that one annotation stands for, with any `Annotated` metadata.
+
+    Strings are evaluated with `names` as their globals, and may raise any exception.
+    """
+    holder = SimpleNamespace(__annotations__={"value": annotation})
+    return get_type_hints(holder, names, include_extras=True)["value"]
+
+
+def parameter_type(parameter: inspect.Parameter, function: Callable[..., Any]) -> Any:
+    """Return the type of a function's parameter, or `Any` if only a type checker can evaluate it."""
+    names = getattr(inspect.unwrap(function), "__globals__", {})
+    try:
+        return evaluate_annotation(parameter.annotation, names)
+    except Exception:  # noqa: BLE001  # any text may be an annotation, and Python itself never runs it
+        return Any
+
+
+@contextmanager
+def explaining_annotation_errors() -> Iterator[None]:
+    """Raise PicklingError with a remedy if cloudpickle, which evaluates annotations, fails on one."""
+    try:
+        yield
+    except Exception as error:
+        # Python generates a function of this name for the annotations of each function and class.
+        frames = [each for each in traceback.extract_tb(error.__traceback__) if each.name == "__annotate__"]
+        if not frames:
+            raise
+        raise pickle.PicklingError(
+            f"an annotation in {frames[-1].filename} cannot be evaluated ({error}); "
+            "begin that file or cell with 'from __future__ import annotations'"
+        ) from error
