@@ -137,7 +137,7 @@ def test_a_client_that_does_not_know_the_request_is_asked_once_and_gets_each_mod
     server: Server, actors: Actors, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refuse = Mock(side_effect=ChannelNotFoundError("actor client does not know how to 'keep-payload'"))
-    monkeypatch.setattr("roleml.core.actor.calls.Calls.keep_payload", refuse)
+    monkeypatch.setattr("roleml.core.actor.incoming_calls.IncomingCalls.keep_payload", refuse)
     actors.start("client", {"trainer": Trainer()})
     for _ in range(2):
         server.validate()

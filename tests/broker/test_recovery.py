@@ -297,7 +297,7 @@ def test_waiting_tasks_run_once_and_in_order_however_often_their_actor_restarts(
         worker = start(gate := Gate())
         gate.entered()
         stop = in_thread(worker.stop)
-        wait_until(lambda: worker._parts.calls._leaving)
+        wait_until(lambda: worker._parts.incoming_calls._leaving)
         gate.open()
         stop.result(DEADLINE_S)
 

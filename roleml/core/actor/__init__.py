@@ -3,7 +3,8 @@
 - `actor.py` has an actor's methods and the lifecycle of its roles. `parts.py` connects the actor's parts, and
   `shutdown.py` has the steps of `stop`.
 - `members.py` follows relationships and presence, and subscribes roles to members.
-- `calls.py` handles services and tasks, `group/` group calls, and `error_translation.py` remote exceptions.
+- `calls.py` calls services and tasks, and `incoming_calls.py` serves them. `group/` has group calls, and
+  `error_translation.py` remote exceptions.
 - `handler_stats.py` wraps each handler: it activates the actor's context, counts the calls, and warns if
   tasks pile up.
 - `event_sources.py` emits, `event_subscribers.py` subscribes, and `event_dispatch.py` calls the handlers on a

@@ -217,11 +217,12 @@ class BaseActor:
                 self._parts.event_dispatch.add_role(name)
                 self._parts.event_sources.add_role(name, type(role).events)
                 self._parts.members.add_role(name, role)
-                self._parts.calls.add_role(name, role, allowed)
+                self._parts.incoming_calls.add_role(name, role, allowed)
                 control.declared()
             except Exception:
                 self.logger.exception("role %s could not be added", name)
-                self._parts.calls.remove_role(name, keep_tasks=False)  # callers learn that it is not open
+                # Callers learn that it is not open.
+                self._parts.incoming_calls.remove_role(name, keep_tasks=False)
                 raise
         self._parts.members.declared(name)
 
@@ -250,7 +251,7 @@ class BaseActor:
         with self.ctx.activate():
             self._parts.elements.apply_defaults(name)
             restored = self._parts.checkpoints.restore(name)
-            self._parts.calls.mark_answers(name, restored=restored)
+            self._parts.incoming_calls.mark_answers(name, restored=restored)
             resuming = self._parts.events.losses.resuming
             if restored:
                 resuming.add(name)
@@ -285,7 +286,8 @@ class BaseActor:
         with self.ctx.activate():
             self._parts.starting.release([name])
             self._parts.runnables.stop(name)
-            self._parts.calls.remove_role(name, keep_tasks=self._stopping)
+            self._parts.incoming_calls.remove_role(name, keep_tasks=self._stopping)
+            self._parts.calls.clear_cache()
             self._parts.members.remove_role(name)
             self._parts.event_dispatch.remove_role(name)
             if not self._stopping:  # otherwise, the others learn that this actor is down, and need no more
@@ -403,7 +405,7 @@ class BaseActor:
                 for control in declared:
                     if control.is_declared_only:  # an earlier role may have started it
                         control.ready()
-                self._parts.calls.started()
+                self._parts.incoming_calls.started()
         self._mailbox.transport.announce(Presence.READY)
 
     def run(self) -> None:
@@ -475,7 +477,7 @@ class BaseActor:
                 self._shutdown.deadline.shorten(timeout_s)
             if not stopping:
                 self._shutdown.deadline = deadline
-                self._parts.calls.leaving()
+                self._parts.incoming_calls.leaving()
                 self._parts.starting.release(list(self._parts.roles))
                 self._before_stop()
         finally:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from roleml.core.actor.calls import PARAMETERS, Calls
+from roleml.core.actor.calls import Calls
 from roleml.core.actor.checkpoints import Checkpoints
 from roleml.core.actor.elements import Elements
 from roleml.core.actor.error_translation import describe
@@ -19,6 +19,7 @@ from roleml.core.actor.event_subscribers import LEAVE, Events
 from roleml.core.actor.group.calls import GroupCalls, GroupMode
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.handshakes import Handshakes
+from roleml.core.actor.incoming_calls import PARAMETERS, IncomingCalls
 from roleml.core.actor.kept_payloads import KEEP
 from roleml.core.actor.members import Members
 from roleml.core.actor.missed_events import MissedEvents
@@ -53,6 +54,7 @@ class Parts:
     elements: Elements
     checkpoints: Checkpoints
     starting: Starting
+    incoming_calls: IncomingCalls
     calls: Calls
     group_calls: GroupCalls
     event_dispatch: EventDispatch
@@ -77,7 +79,7 @@ class Parts:
         self.elements.reset_after_fork()
         self.checkpoints.reset_after_fork(is_copy=is_copy)
         self.starting.reset_after_fork()
-        self.calls.is_copy = is_copy
+        self.incoming_calls.is_copy = is_copy
         self.event_dispatch.reset_after_fork()
         self.events.reset_after_fork()
         self.event_sources.reset_after_fork(is_copy=is_copy)
@@ -132,7 +134,8 @@ def wire(
         elements := Elements(ctx.workdir, f"{ctx.seed}/{ctx.profile.name}" if ctx.seeded else None),
         checkpoints := Checkpoints(folder, name, roles, elements, resume=resume),
         starting := Starting(ctx, mailbox, statuses),
-        calls := Calls(ctx, mailbox, statuses, stats, checkpoints, starting),
+        incoming := IncomingCalls(ctx, mailbox, statuses, stats, checkpoints),
+        calls := Calls(ctx, mailbox, starting, incoming.role_names),
         GroupCalls(calls, mailbox, collective),
         dispatch := EventDispatch(ctx, mailbox, statuses, stats),
         events := Events(ctx, mailbox, statuses, dispatch, MissedEvents(ctx, roles)),
@@ -161,9 +164,9 @@ def wire(
         "unsubscribe": sources.remove_subscriber,
         LEAVE: sources.take_leave,
         "discontinue": events.discontinue,
-        EXPLAIN: calls.explain,
-        PARAMETERS: calls.describe,
-        KEEP: calls.keep_payload,
+        EXPLAIN: incoming.explain,
+        PARAMETERS: incoming.describe,
+        KEEP: incoming.keep_payload,
         REPORT: lambda _: report(),
         ACCOUNT: lambda request: mailbox.account.export(*request.content),
         IN_SERVICE: starting.answer,

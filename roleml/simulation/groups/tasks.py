@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from roleml.core.actor.callers import require_allowed
-from roleml.core.actor.calls import missing_channel_error, record_failure
 from roleml.core.actor.idempotency import TaskName
+from roleml.core.actor.incoming_calls import missing_channel_error, record_failure
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import MARK
 from roleml.core.role.exceptions import CallerError

@@ -343,7 +343,7 @@ def test_the_parts_of_a_role_end_in_order(actors: Actors) -> None:
             self.stopped.wait(DEADLINE_S)
             actor: Any = self.base
             diary.entries.append(f"run returns, {actor.role_status_manager.ctrl(self.name).status.name}")
-            diary.entries.append(f"channels: {bool(actor._parts.calls._roles.get(self.name))}")
+            diary.entries.append(f"channels: {bool(actor._parts.incoming_calls._roles.get(self.name))}")
 
         def stop(self) -> None:
             diary.entries.append("stop")
@@ -354,7 +354,7 @@ def test_the_parts_of_a_role_end_in_order(actors: Actors) -> None:
     wait_until(lambda: actor._parts.elements and ordered.thing() == "thing")
     actor.stop_role("ordered")
     assert diary.entries == ["stop", "run returns, FINALIZING", "channels: True", "destruct thing"]
-    assert not actor._parts.calls._roles.get("ordered")
+    assert not actor._parts.incoming_calls._roles.get("ordered")
     assert not actor._parts.event_sources._sources.get("ordered")
 
 
