@@ -13,13 +13,13 @@ import sys
 import threading
 import types
 import typing
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NoReturn
 
 from roleml.shared.errors import RoleMLError
 from roleml.shared.interfaces import Runnable
 from roleml.shared.printable import printable
-from roleml.shared.signatures import parameter_type, signature_of
+from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.tracebacks import with_frames
 
@@ -310,8 +310,13 @@ def _summary(parser: argparse.ArgumentParser) -> str:
 
 def _parameters(func: Callable[..., Any]) -> Sequence[inspect.Parameter]:
     """Return the parameters of a function, with resolved type annotations."""
+    try:
+        hints: Mapping[str, Any] = typing.get_type_hints(func)  # noqa: TID251
+    except (NameError, AttributeError, TypeError):  # names that exist for type checkers only
+        hints = {}
     parameters = [
-        each.replace(annotation=parameter_type(each, func)) for each in signature_of(func).parameters.values()
+        each.replace(annotation=hints.get(each.name, each.annotation))
+        for each in signature_of(func).parameters.values()
     ]
     return [each for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
 
@@ -337,14 +342,12 @@ def _add_argument(parser: argparse.ArgumentParser, parameter: inspect.Parameter)
 
 def _type_of(annotation: Any) -> Callable[[str], Any]:
     """Return the function that converts a word to a value."""
-    if typing.get_origin(annotation) is typing.Annotated:
-        return _type_of(typing.get_args(annotation)[0])
     if typing.get_origin(annotation) in (typing.Union, types.UnionType):
         members = [each for each in typing.get_args(annotation) if each is not types.NoneType]
         return _type_of(members[0]) if len(members) == 1 else str
     if annotation is bool:
         return _truth
-    return annotation if isinstance(annotation, type) and annotation not in (_NOTHING, Any) else str
+    return annotation if isinstance(annotation, type) and annotation is not _NOTHING else str
 
 
 def _truth(word: str) -> bool:

@@ -49,15 +49,6 @@ def evaluate_annotation(annotation: Any, names: dict[str, Any]) -> Any:
     return get_type_hints(holder, names, include_extras=True)["value"]
 
 
-def parameter_type(parameter: inspect.Parameter, function: Callable[..., Any]) -> Any:
-    """Return the type of a function's parameter, or `Any` if only a type checker can evaluate it."""
-    names = getattr(inspect.unwrap(function), "__globals__", {})
-    try:
-        return evaluate_annotation(parameter.annotation, names)
-    except Exception:  # noqa: BLE001  # any text may be an annotation, and Python itself never runs it
-        return Any
-
-
 @contextmanager
 def explaining_annotation_errors() -> Iterator[None]:
     """Raise PicklingError with a remedy if cloudpickle, which evaluates annotations, fails on one."""

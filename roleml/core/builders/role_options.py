@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from types import NoneType
 from typing import TYPE_CHECKING, Any, NamedTuple, get_args
 
 from roleml.core.builders.errors import Problems, WrongTypeError
 from roleml.core.builders.value_types import Either, Flag, Kind, ListOf, Text, kind_of, shown
-from roleml.shared.signatures import parameter_type, signature_of
+from roleml.shared.signatures import evaluate_annotation, signature_of
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
@@ -54,11 +54,19 @@ def _option(cls: type, name: str) -> _Option | None:
         parameters = signature_of(constructor, follow_wrapped=False).parameters
         found = parameters.get(name)
         if found is not None and found.kind in (found.POSITIONAL_OR_KEYWORD, found.KEYWORD_ONLY):
-            hint = parameter_type(found, constructor)
+            hint = _evaluated(found.annotation, constructor)
             return _Option(kind_of(hint), found.default is None or NoneType in get_args(hint))
         if all(each.kind is not each.VAR_KEYWORD for each in parameters.values()):
             break
     return None
+
+
+def _evaluated(annotation: Any, function: Callable[..., Any]) -> Any:
+    """Evaluate one annotation of a function, regardless of errors in the others."""
+    try:
+        return evaluate_annotation(annotation, function.__globals__)
+    except Exception:  # noqa: BLE001  # any text may be an annotation, and Python itself never runs it
+        return Any
 
 
 def _is_plain(value: Any) -> bool:
