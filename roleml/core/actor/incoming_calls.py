@@ -19,7 +19,7 @@ from roleml.core.actor.status import RoleStatusManager
 from roleml.core.actor.task_children import is_caused_by_stop
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role
-from roleml.core.role.channels import MARK, HandlerProperties
+from roleml.core.role.declarations import HandlerDeclaration, declarations_of
 from roleml.core.role.exceptions import (
     CallerError,
     ChannelNotFoundError,
@@ -95,10 +95,14 @@ class IncomingCalls:
 
     def add_role(self, name: str, role: Role, callers: Callers | None = None) -> None:
         """Serve a role: for everybody, or only for ``callers``, this actor and its managers."""
-        address, limits = self._address(name), _concurrency_limits(type(role))
+        address, cls = self._address(name), type(role)
+        table = declarations_of(cls)
+        limits = {
+            channel: limit for channel, method in cls.tasks.items() if (limit := table.of(method).concurrency)
+        }
         self._roles[name] = _Served(role, address, self._statuses.ctrl(name), callers, dict.fromkeys(limits))
         self._mailbox.server.limit_tasks(name, limits)
-        self._mailbox.transport.bind(name, type(role).services, type(role).tasks)
+        self._mailbox.transport.bind(name, cls.services, cls.tasks)
 
     def mark_answers(self, name: str, *, restored: bool) -> None:
         """Let callers notice the restarts of a role, if it has tasks that may depend on earlier calls."""
@@ -106,7 +110,7 @@ class IncomingCalls:
         tasks = [
             (Kind.TASK, channel)
             for channel, method in cls.tasks.items()
-            if not _is_self_contained(getattr(cls, method))
+            if not declarations_of(cls).of(method).self_contained
         ]
         if tasks:
             services = [(Kind.SERVICE, channel) for channel in cls.services]
@@ -138,9 +142,9 @@ class IncomingCalls:
         """Answer a request for the parameters of a service or task."""
         name, channel = request.target[1], request.content
         is_task = name in self._roles and channel in type(self._roles[name].role).tasks
-        _, handler = self._find(name, channel, "task" if is_task else "service")
-        mark: HandlerProperties | None = getattr(handler, MARK, None)
-        return None if mark is None else mark.parameters
+        kind = "task" if is_task else "service"
+        served, _ = self._find(name, channel, kind)
+        return _declaration(served.role, channel, kind).parameters
 
     def keep_payload(self, request: Request) -> None:
         """Answer the request of a caller to keep one payload of its calls of a task."""
@@ -233,7 +237,8 @@ class IncomingCalls:
                 "serving %s for %s: %s.%s with args %s", kind, source, target, channel, message.args
             )
         pile_up = self._pile_up(served, channel) if request.kind is Kind.TASK else None
-        return partial(self._run, request, ticket, handler, source, message, pile_up)
+        save = self._checkpoints.path is not None and _declaration(served.role, channel, kind).checkpoint
+        return partial(self._run, request, ticket, handler, source, message, pile_up, save)
 
     def _address(self, name: str) -> RoleInstanceID:
         return RoleInstanceID(self._ctx.profile.name, name)
@@ -318,6 +323,7 @@ class IncomingCalls:
         source: RoleInstanceID,
         message: Message,
         pile_up: PileUp | None,
+        save: bool,
         started: Started,
     ) -> Any:
         with ticket:
@@ -326,7 +332,9 @@ class IncomingCalls:
             if pile_up is not None:
                 pile_up.add((request.source, request.id))
             try:
-                return run_handler(self._stats, self._checkpoints, request, handler, source, message, started)
+                return run_handler(
+                    self._stats, self._checkpoints, request, handler, source, message, started, save=save
+                )
             except (RoleInteractionError, KeyboardInterrupt) as error:
                 if is_kept:
                     self._withhold_failure_of_stop(request, error, children)
@@ -354,22 +362,6 @@ class IncomingCalls:
         self._checkpoints.close()
 
 
-def _concurrency_limits(cls: type[Role]) -> dict[str, int]:
-    """Return the limits of a role's tasks, by channel. An override without a decorator inherits its limit."""
-    limits = {}
-    for channel, method in cls.tasks.items():
-        marks = (getattr(vars(each).get(method), MARK, None) for each in cls.__mro__)
-        declaration = next((mark for mark in marks if isinstance(mark, HandlerProperties)), None)
-        if declaration is not None and declaration.concurrency is not None:
-            limits[channel] = declaration.concurrency
-    return limits
-
-
-def _is_self_contained(handler: MessageHandler) -> bool:
-    declaration: HandlerProperties | None = getattr(handler, MARK, None)
-    return declaration is not None and declaration.self_contained
-
-
 def find_handler(role: Role, channel: str, kind: str) -> MessageHandler:
     """Return the handler of a `service` or a `task`. Raises ChannelNotFoundError."""
     channels = type(role).services if kind == "service" else type(role).tasks
@@ -380,6 +372,13 @@ def find_handler(role: Role, channel: str, kind: str) -> MessageHandler:
     return handler
 
 
+def _declaration(role: Role, channel: str, kind: str) -> HandlerDeclaration:
+    """Return the options of a `service` or a `task` that the role has."""
+    cls = type(role)
+    channels = cls.services if kind == "service" else cls.tasks
+    return declarations_of(cls).of(channels[channel])
+
+
 def run_handler(
     stats: HandlerStats,
     checkpoints: Checkpoints,
@@ -387,11 +386,15 @@ def run_handler(
     handler: MessageHandler,
     source: RoleInstanceID,
     message: Message,
-    started: Started = lambda: None,
+    started: Started,
+    *,
+    save: bool,
 ) -> Any:
-    """Run the handler of an admitted request, and count it. Raises its error as the caller gets it."""
+    """Run the handler of an admitted request, and count it. Raises its error as the caller gets it.
+
+    With `save`, a checkpoint follows the handler.
+    """
     name, channel, key = request.target[1], request.channel, request.key
-    save = checkpoints.path is not None and getattr(handler, MARK).checkpoint
     with stats.handling(name, channel) as began_s:
         cancellation = current_cancellation.get()
         try:

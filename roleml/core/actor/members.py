@@ -24,7 +24,8 @@ from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import Events
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role
-from roleml.core.role.channels import MARK, MemberChange, MemberHandlerProperties
+from roleml.core.role.channels import MemberChange, MemberHandlerProperties
+from roleml.core.role.declarations import declarations_of
 from roleml.core.role.types import Message
 from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import MsgConnectionError
@@ -50,7 +51,7 @@ class _Handler:
         self.method: Callable[[RoleInstanceID, MemberChange], object] = getattr(role, attribute_name)
         self.wanted = wanted
         #: a method that overrides the declared one is told of all members
-        self.initial = wanted.initial or getattr(self.method, MARK, None) is not wanted
+        self.initial = wanted.initial or declarations_of(type(role)).of(attribute_name).initial
         self.ended = False
         self.members: set[RoleInstanceID] = set()
         #: those that are about to be added

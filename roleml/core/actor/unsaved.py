@@ -11,7 +11,7 @@ from typing import Any
 from roleml.core.advisories import OptionalSearch
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
-from roleml.core.role.channels import MARK
+from roleml.core.role.declarations import declarations_of
 from roleml.core.role.types import Stateful
 
 logger = logging.getLogger("roleml.actor")
@@ -64,10 +64,9 @@ def warn_of_unsaved_handlers(name: str, role: object, handlers: Collection[str])
     if not handlers or not isinstance(role, Role) or not isinstance(role, Stateful):
         return
     cls = type(role)
-    marks = (
-        getattr(getattr(cls, each), MARK, None) for each in (*cls.tasks.values(), *cls.services.values())
-    )
-    if any(mark and mark.checkpoint for mark in marks) or _is_empty(role.state_dict):
+    table = declarations_of(cls)
+    methods = (*cls.tasks.values(), *cls.services.values())
+    if any(table.of(method).checkpoint for method in methods) or _is_empty(role.state_dict):
         return
     warn_once(
         logger,

@@ -9,16 +9,11 @@ from typing import Any, ClassVar, Protocol, TypeVar, cast
 
 from roleml.core.context import ActorProfile, Context, RoleInstanceID
 from roleml.core.role.channels import (
-    MARK,
-    ChannelType,
-    Event,
     EventHandlerProperties,
-    HandlerProperties,
     MemberHandlerProperties,
 )
-from roleml.core.role.elements import Element
+from roleml.core.role.declarations import declare_class
 from roleml.core.role.exceptions import CallerError
-from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.proxies import Proxy
 from roleml.core.role.types import (
     Args,
@@ -26,7 +21,6 @@ from roleml.core.role.types import (
     EventSubscriptionMode,
     Message,
     Payloads,
-    PluginAttribute,
     TaskInvocation,
 )
 
@@ -133,7 +127,7 @@ class Role:
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        _Declarations(cls).collect()
+        declare_class(cls)
 
     @property
     def name(self) -> str:
@@ -440,72 +434,3 @@ def _shared_message(args: Args | None, payloads: Payloads | None, message: Messa
     if message is None and (args is not None or payloads is not None):
         return Message(args or {}, payloads or {})
     return message
-
-
-class _Declarations:
-    """The registries of a new role class, collected from its parents and its own body."""
-
-    def __init__(self, cls: type[Role]) -> None:
-        self._cls = cls
-        self.services: dict[str, str] = {}
-        self.tasks: dict[str, str] = {}
-        self.events: dict[str, str] = {}
-        self.elements: dict[str, str] = {}
-        self.event_handlers: dict[str, EventHandlerProperties] = {}
-        self.member_handlers: dict[str, MemberHandlerProperties] = {}
-        self.plugins: dict[str, list[str]] = {}
-        for parent in reversed(cls.__mro__[1:]):  # from the oldest to the nearest, so that the nearest wins
-            self._read(vars(parent))
-
-    def _read(self, body: Mapping[str, Any]) -> None:
-        for attribute_name, value in body.items():
-            mark = getattr(value, MARK, None) if callable(value) else None
-            if isinstance(mark, HandlerProperties):
-                self._forget(attribute_name)
-                registry = self.services if mark.type is ChannelType.SERVICE else self.tasks
-                other = registry.get(mark.channel_name)
-                if body.get(other or "", value) is not value:
-                    raise TypeError(
-                        f"{self._cls.__qualname__} declares the {mark.type.value} {mark.channel_name!r} "
-                        f"twice, as {other} and as {attribute_name}; give one of them another name"
-                    )
-                registry[mark.channel_name] = attribute_name
-            elif isinstance(mark, EventHandlerProperties):
-                self._forget(attribute_name)
-                self.event_handlers[attribute_name] = mark
-            elif isinstance(mark, MemberHandlerProperties):
-                self._forget(attribute_name)
-                self.member_handlers[attribute_name] = mark
-            elif isinstance(value, Event):
-                self._forget(attribute_name)
-                self.events[value.channel_name] = attribute_name
-            elif isinstance(value, Element):
-                self._forget(attribute_name)
-                self.elements[to_standardized_name(attribute_name)] = attribute_name
-            elif isinstance(value, PluginAttribute):
-                self._forget(attribute_name)
-                self.plugins.setdefault(value.PLUGIN_NAME, []).append(attribute_name)
-            elif value is None:  # Python's own way to remove an inherited method
-                self._forget(attribute_name)
-
-    def _forget(self, attribute_name: str) -> None:
-        """Drop older declarations under this attribute, which a newer one replaces."""
-        for registry in (self.services, self.tasks, self.events, self.elements):
-            for channel_name in [key for key, value in registry.items() if value == attribute_name]:
-                del registry[channel_name]
-        self.event_handlers.pop(attribute_name, None)
-        self.member_handlers.pop(attribute_name, None)
-        for names in self.plugins.values():
-            if attribute_name in names:
-                names.remove(attribute_name)
-
-    def collect(self) -> None:
-        self._read(vars(self._cls))
-        self._cls.services = self.services
-        self._cls.tasks = self.tasks
-        self._cls.events = self.events
-        self._cls.elements = self.elements
-        self._cls.event_handlers = self.event_handlers
-        self._cls.member_handlers = self.member_handlers
-        self._cls.subscriptions = set(self.event_handlers)
-        self._cls.plugin_attributes = {name: names for name, names in self.plugins.items() if names}

@@ -42,9 +42,9 @@ class FailureWatch:
         self._lock = threading.Lock()
         self._ranks: dict[tuple[str, str], int] = {}
         for name, role in roles.items():
-            for channel in role.services:
+            for channel in type(role).services:
                 self._ranks[name, channel] = _SERVICE
-            for channel in role.tasks:
+            for channel in type(role).tasks:
                 self._ranks[name, channel] = _TRAINING if channel.startswith("train") else _TASK
         #: the most telling kind of channel that has answered, and its error unless it has ever succeeded
         self._rank = -1

@@ -10,7 +10,8 @@ from typing import Any, TypeGuard, cast
 from roleml.core.actor.group.util.collections import TaskResultCollector
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
-from roleml.core.role.channels import MARK, Event, Service, Task
+from roleml.core.role.channels import Event, Service, Task
+from roleml.core.role.declarations import declarations_of
 from roleml.core.role.elements import ElementImplementation, Factory
 from roleml.core.role.exceptions import ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.naming import to_standardized_name
@@ -436,9 +437,10 @@ class WeightedCollectiveAggregator(CollectiveAggregator):
 
 def _method_only_for_aggregate(aggregator: type) -> str | None:
     """Return the method of an aggregator's subclass that only the task `aggregate` uses, if there is one."""
+    declaring = {declarations_of(aggregator).of(name).owner for name in ("begin", "add", "merge")}
     for cls in aggregator.__mro__:  # the nearest class that overrides something
         body = vars(cls)
-        if "make_merger" in body or any(hasattr(body.get(name), MARK) for name in ("begin", "add", "merge")):
+        if "make_merger" in body or cls in declaring:
             break
         for name in ("aggregate", "new_merger"):
             if name in body:

@@ -13,7 +13,7 @@ from roleml.core.actor.callers import require_allowed
 from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.incoming_calls import missing_channel_error, record_failure
 from roleml.core.context import RoleInstanceID
-from roleml.core.role.channels import MARK
+from roleml.core.role.declarations import declarations_of
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message
 from roleml.library.declarations import declared
@@ -100,7 +100,7 @@ def _call_method(client: ClientRecord, workload: Workload, method_name: str, tas
         is_test = method_name == "evaluate" and declared(workload.role, "evaluates_as_usual")
         return client.borrowers[role_name].run_with_model(task.message, call, is_test=is_test)
     if client.checkpoints is not None:
-        saves = getattr(handler, MARK).checkpoint
+        saves = declarations_of(type(workload.role)).of(method_name).checkpoint
         if saves or task.key:
             task_id = uuid.uuid4().hex
             name = TaskName(task.caller, role_name, task.channel, task.key or task_id)

@@ -44,7 +44,7 @@ class Workload:
         #: the implemented elements, by name; each constructs its object when it is first called
         self.elements: dict[str, ElementInstance[Any]] = {}
         #: how often the role has emitted each event, for the client's report
-        self.event_counts = dict.fromkeys(self.role.events, 0)
+        self.event_counts = dict.fromkeys(blueprint.role_class.events, 0)
         self._log_metrics = log_metrics
         self._implement_elements()
 
@@ -53,7 +53,7 @@ class Workload:
         seed = f"{self.ctx.seed}/{self.profile.name}" if self.ctx.seeded else None
         for name, implementation in self.implementations.items():
             if implementation.provides_object:
-                attribute = role.elements[name]
+                attribute = type(role).elements[name]
                 self.elements[name] = ElementInstance(
                     self.id.instance_name,
                     name,
