@@ -72,7 +72,8 @@ services:
     depends_on:
       setup: {condition: service_completed_successfully}
     healthcheck: &in-service
-      test: ["CMD", "test", "-e", "/tmp/ready"]
+      # A working actor renews the file every 2 s, and a frozen one does not.
+      test: ["CMD", "sh", "-c", "find /tmp/ready -newermt '20 seconds ago' | grep -q ."]
       interval: 3s
       timeout: 3s
       retries: 3

@@ -62,7 +62,8 @@ def register(commands: Any) -> None:
         "--ready-file",
         metavar="FILE",
         type=Path,
-        help="file for health checks: it exists while the actor is ready and connected, unless run() fails",
+        help="file for health checks: it is renewed every 2 s while the actor is ready and connected, unless "
+        "run() fails",
     )
     parser.add_argument(
         "--exit-when-done",

@@ -53,7 +53,10 @@ def register(commands: Any) -> None:
             help="installed classes that unsigned runs may use, such as 'my_app.*'",
         )
         add(
-            "--ready-file", metavar="FILE", type=Path, help="a file that exists while the broker is connected"
+            "--ready-file",
+            metavar="FILE",
+            type=Path,
+            help="a file that is renewed every 2 s while the broker is connected",
         )
         add("--systemd", action="store_true", help="start nothing, and print a systemd unit for this command")
     init.register(hub)
