@@ -21,6 +21,9 @@ class Tracing(Protocol):
     def follow(self, trace: str, calls: Sequence[Call]) -> None:
         """Within `asking`, take the account's entries for the targets on other actors."""
 
+    def round(self, source: Address, number: int, trace: str) -> AbstractContextManager[str]:
+        """Surround work on a round. It begins a trace, or continues ``trace``. Yields its ``traceparent``."""
+
     def serving(
         self, kind: Kind, source: Address, target: Address, channel: str, trace: str
     ) -> AbstractContextManager[object]:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from roleml.core.role.base import Role
 from roleml.messaging.account import Account
+from roleml.messaging.tracing import Tracing
 from roleml.shared.accounting.notes import MEASURING, Step, shorten_chain
 from roleml.shared.accounting.scopes import Scope, current_purpose, current_scope, steps_in, working_for
 
@@ -35,6 +36,11 @@ def account_of(role: Role) -> Account:
     return account
 
 
+def _tracing_of(role: Role) -> Tracing | None:
+    mailbox = getattr(role.base, "_mailbox", None)
+    return None if mailbox is None else mailbox.server.tracing
+
+
 class Meter(Scope):
     """The scope of one run of a coordinator. It gets the cost that the rounds cause on all actors."""
 
@@ -43,6 +49,11 @@ class Meter(Scope):
         actor = self._account.actor
         super().__init__(actor, "", actor, True, time.monotonic())
         self._role = str(role.id)
+        self._address = role.id
+        # a run within another run's round stays in the trace of that round
+        self._tracing = None if is_metered() else _tracing_of(role)
+        #: the `traceparent` of the latest round, by its number
+        self._last_trace: dict[int, str] = {}
         self._rounds = 0
         self._is_seamless = False
         self._ended_s = self.began_s
@@ -68,6 +79,17 @@ class Meter(Scope):
                     account.add_bytes(caller, self.nbytes, self.update_bytes)
                     if isinstance(caller, Meter):
                         account.meter = caller
+
+    @contextmanager
+    def traced(self, number: int) -> Iterator[None]:
+        """Put a block's calls into the trace of the round `number`, counted from 1, if the actor traces."""
+        if self._tracing is None:
+            yield
+            return
+        with self._tracing.round(self._address, number, self._last_trace.get(number, "")) as trace:
+            if number not in self._last_trace:
+                self._last_trace = {number: trace}
+            yield
 
     def begin_round(self, *, seamless: bool = False) -> None:
         """Start the time of a round. If clients have trained on since the last one, it begins `seamless`."""

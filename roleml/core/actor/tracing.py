@@ -1,4 +1,4 @@
-"""Tracing with OpenTelemetry: a span for each call, with a child span for the handler that serves it."""
+"""Tracing with OpenTelemetry: a trace for each round, and a span for each call and for its handler."""
 
 from __future__ import annotations
 
@@ -73,6 +73,8 @@ class OpenTelemetryTracing:
             _provide()
         self._kinds = trace.SpanKind
         self._use_span = trace.use_span
+        self._current_span = trace.get_current_span
+        self._link = trace.Link
         #: the spans of the running blocks of `asking`, by their `traceparent`
         self._asking: dict[str, _CallSpan] = {}
         self._propagator = TraceContextTextMapPropagator()
@@ -111,6 +113,23 @@ class OpenTelemetryTracing:
         followed = self._asking.get(trace)
         if followed is not None:
             followed.follow(calls)
+
+    @contextmanager
+    def round(self, source: Address, number: int, trace: str) -> Iterator[str]:
+        """Open a span for work on a round. It is the root of a trace, unless it continues `trace`.
+
+        It has a link to the surrounding span, which is usually that of the run.
+        """
+        surrounding = self._current_span().get_span_context()
+        with self._tracer.start_as_current_span(
+            f"{source[1]}.round",
+            context=self._propagator.extract({"traceparent": trace}),
+            links=[self._link(surrounding)] if surrounding.is_valid else [],
+            attributes={"roleml.source": "/".join(source), "roleml.round": number},
+        ):
+            carrier = {"traceparent": ""}
+            self._propagator.inject(carrier)
+            yield carrier["traceparent"]
 
     @contextmanager
     def serving(

@@ -303,7 +303,8 @@ class Coordinator(BaseCoordinator):
             load_tested_models = self._snapshot_models()
             following: Round | UnreachableQuorumError
             try:
-                following = self.__train_metered(this.number + 1, this.cohort.rounds)
+                with self._round_trace(this.shown + 1):
+                    following = self.__train_metered(this.number + 1, this.cohort.rounds)
             except UnreachableQuorumError as error:
                 following = error  # the round that is being tested still counts
             self.__trained_ahead = (following, self._snapshot_models())

@@ -165,9 +165,13 @@ class TreeServer(TableServer):
             participants, complete = self._participants, progress.rounds_done >= self.rounds
             sizes = [len(trees), *([progress.best.params] if progress.best else [])]
             if self.bagging and not complete:
-                scores, new = self.completely(partial(self._bag, sizes))
+                with meter.traced(progress.rounds_done + 1):
+                    scores, new = self.completely(partial(self._bag, sizes))
+            elif trees:
+                with meter.traced(progress.rounds_done):
+                    scores, new = self.completely(partial(self._score, "validation", sizes)), []
             else:
-                scores, new = self.completely(partial(self._score, "validation", sizes)) if trees else [], []
+                scores, new = [], []
             if trees:
                 self._judge(*scores)
             if participants:  # else an earlier process has made the last round
@@ -180,7 +184,10 @@ class TreeServer(TableServer):
                 self.save_checkpoint()
             if complete or self.goal.reached(progress):
                 return
-            trees += new or self.completely(self._boost)
+            if not new:
+                with meter.traced(progress.rounds_done + 1):
+                    new = self.completely(self._boost)
+            trees += new
             progress.rounds_done += 1
 
     def _judge(self, now: dict[str, Any], best: dict[str, Any] | None = None) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,7 +17,9 @@ from opentelemetry.trace import SpanKind, StatusCode
 import roleml.essentials as rml
 from roleml.core.actor.tracing import OpenTelemetryTracing
 from roleml.core.role.types import Message
+from roleml.federated.training import experiment_of
 from roleml.messaging.envelope import Kind
+from roleml.simulation import Experiment, run
 from tests.actors import DEADLINE_S, Actors, Probe, at, wait_until
 
 
@@ -188,3 +191,40 @@ def test_the_span_of_a_call_has_the_figures_of_the_account(
     assert (found["roleml.request_bytes"], found["roleml.reply_bytes"]) == (200, 100)
     assert found["roleml.measurement"] is True
     assert "roleml.seconds.computing" in found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"architecture": "hierarchy"},
+        {"architecture": "async"},
+        {"architecture": "gossip"},
+        pytest.param({"model": "trees"}, marks=pytest.mark.extra),
+        pytest.param({"model": "trees", "algorithm": "bagging"}, marks=pytest.mark.extra),
+    ],
+    ids=lambda options: "-".join(options.values()) or "server",
+)
+def test_each_round_has_a_trace_of_its_own(
+    spans: InMemorySpanExporter, options: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    short = experiment_of(**{"model": "mlp", "data": "digits", "clients": 4, "rounds": 3, **options}).short
+    settings = {**short.get("experiment", {}), "actor": {"tracing": True}}
+    run(Experiment(tmp_path / "traced.yaml", {**short, "experiment": settings}).quieter(), workers=1)
+
+    finished = spans.get_finished_spans()
+    rounds = [span for span in finished if "roleml.round" in (span.attributes or {})]
+    numbers = {span.context.trace_id: (span.attributes or {})["roleml.round"] for span in rounds}
+    roots = [span for span in rounds if span.parent is None]
+    assert len(roots) == 3
+    assert sorted(numbers.values()) == [1, 2, 3]
+    (whole,) = {span.context.trace_id for span in finished if span.name.endswith(".run")}
+    assert whole not in numbers
+    assert whole in {link.context.trace_id for root in roots for link in root.links}
+    at_clients = [
+        span for span in finished if str((span.attributes or {}).get("roleml.target")).startswith("client")
+    ]
+    assert {span.context.trace_id for span in at_clients} >= numbers.keys()
+    assert {span.context.trace_id for span in at_clients if ".train" in span.name} <= numbers.keys()
