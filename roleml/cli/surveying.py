@@ -60,10 +60,12 @@ def surveying(arguments: argparse.Namespace) -> Iterator[Surveyor]:
 def surveyor_of(name: str, ask: Ask, arguments: argparse.Namespace, expected: Sequence[str]) -> Surveyor:
     """Return a surveyor that acts as the actor ``name``. Raises CommandError if the broker cannot be used."""
     from roleml.messaging.rabbitmq.admin.tls import certificate_ends
+    from roleml.messaging.rabbitmq.topology import user_of
     from roleml.monitoring.survey import Surveyor
 
     url, api = _broker_of(name, arguments)
-    return Surveyor(name, ask, api, url.vhost, expected, partial(certificate_ends, url))
+    certificates, has_own_user = partial(certificate_ends, url), url.user == user_of(url.vhost, name)
+    return Surveyor(name, ask, api, url.vhost, expected, certificates, has_own_user=has_own_user)
 
 
 def _without_sessions(

@@ -16,6 +16,7 @@ from roleml.messaging.rabbitmq.chunks import LARGEST_BYTES
 from roleml.messaging.rabbitmq.topology import TASKS_EXPIRES_S
 from roleml.monitoring.problems import has_other_version, tasks_without_role, version_of, version_skew
 from roleml.monitoring.routing import routing_findings
+from roleml.monitoring.stored_tasks import awaited_tasks, tasks_in
 from roleml.monitoring.survey import Survey
 from roleml.shared.units import ago
 
@@ -156,6 +157,7 @@ def _applies(policy: dict[str, Any], queue: str) -> bool:
 def _queues(api: ManagementAPI, vhost: str, survey: Survey) -> Iterator[Finding]:
     waiting, unknown, alarms = 0, set[str](), api.alarms()
     connected, missing = connected_actors(api, vhost), tasks_without_role(survey)
+    awaited = awaited_tasks(survey.reports)
     for queue in api.get("queues", vhost):
         name, ready = queue["name"], queue.get("messages_ready")
         match = _DEAD.fullmatch(name) or _QUEUE.fullmatch(name)
@@ -172,14 +174,20 @@ def _queues(api: ManagementAPI, vhost: str, survey: Survey) -> Iterator[Finding]
         match = _QUEUE.fullmatch(name)
         if match is None or not ready or queue.get("consumers"):
             continue
+        actor, target = match["actor"], f"{match['actor']}/{match['role']}"
+        number = tasks_in(queue, awaited[target], api, vhost) if match["kind"] == "tasks" else ready
+        if number == 0:
+            continue
         waiting += 1
-        actor = match["actor"]
+        backlog = (
+            f"{ready} messages (tasks or cancellations)" if number is None else f"{number} {match['kind']}"
+        )
         if missing.get((actor, match["role"])):  # `problems` reports it
             continue
         yield Finding(
             "warning",
             "consumers",
-            f"{actor}/{match['role']} has a backlog of {ready} {match['kind']}, but no consumer",
+            f"{target} has a backlog of {backlog}, but no consumer",
             f"actor {actor} is connected, but this role is not in service: deploy or start the role"
             if actor in connected
             else f"end the alarm first: actor {actor} cannot connect until then"

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import roleml
 from roleml.messaging.rabbitmq.admin.diagnostics import Finding
+from roleml.monitoring.logins import REMEDY, describe_ignoring
+from roleml.monitoring.stored_tasks import awaited_tasks
 from roleml.shared.build import build_id
 from roleml.shared.printable import printable
 from roleml.shared.units import counted, some_of
@@ -90,6 +92,8 @@ def problems(survey: Survey) -> Iterator[Finding]:
         if sight.unreadable is not None:
             remedy = f"update RoleML for {sight.name} to 1.0.0 or later"
             yield Finding("warning", "version skew", sight.unreadable, remedy)
+    if survey.ignoring:
+        yield Finding("warning", "connection", describe_ignoring(survey.ignoring), REMEDY)
     yield from _ending_certificates(certificates(survey))
 
 
@@ -109,19 +113,13 @@ def tasks_without_role(survey: Survey) -> dict[tuple[str, str], int | None]:
     The broker counts late, so the pending tasks of callers count too. None means unknown.
     """
     reports = survey.reports
-    pending = Counter(
-        call["target"].partition(".")[0]
-        for report in reports.values()
-        for call in report["waiting_for"]
-        if call["kind"] == "task"
-    )
     found = {
         (actor, role): backlog.tasks
         for actor, report in reports.items()
         for role, backlog in survey.actors[actor].backlogs.items()
         if role not in report["roles"]
     }
-    for target, number in pending.items():
+    for target, number in awaited_tasks(reports).items():
         actor, _, role = target.partition("/")
         if actor in reports and role not in reports[actor]["roles"]:
             found[actor, role] = max(number, found.get((actor, role)) or 0)

@@ -12,10 +12,12 @@ from roleml.core.actor.reports import Report
 from roleml.messaging.exceptions import InvocationRefusedError, MessagingError, MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import connected_layouts
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
+from roleml.monitoring.logins import IgnoredLoginError, own_users
+from roleml.monitoring.stored_tasks import awaited_tasks, tasks_in
 
 _REQUESTS = re.compile(r"q\.(?P<actor>[\w-]+)\.(?P<role>[\w-]+)\.(?P<kind>services|tasks)", re.ASCII)
 _DEAD = re.compile(r"q\.(?P<actor>[\w-]+)\.@(?P<kind>dead)", re.ASCII)
-_COLUMNS = ["name", "messages_ready", "messages_unacknowledged"]
+_COLUMNS = ["name", "messages_ready", "messages_unacknowledged", "message_bytes"]
 #: The shortest interval between two checks of certificates. Each check connects to all nodes.
 CERTIFICATES_S = 300.0
 
@@ -75,6 +77,10 @@ class Survey:
     short_of: Sequence[str] = ()
     #: the ends of the certificates that the observer's connection depends on: see `certificate_ends`
     certificates: Mapping[str, float] = field(default_factory=dict)
+    #: the connected actors that ignore the observer's login
+    ignoring: Sequence[str] = ()
+    #: the numbers of stored messages that could not be read, and that no caller awaits, by ``actor/role``
+    unread: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def reports(self) -> dict[str, Mapping[str, Any]]:
@@ -91,6 +97,7 @@ class Surveyor:
         api: the broker's management API, which provides the queues and the connected actors.
         expected: the actors that should be online.
         certificates: returns the value for `Survey.certificates`.
+        has_own_user: False if the observer logs in as another broker user than that of its name.
     """
 
     def __init__(
@@ -101,6 +108,8 @@ class Surveyor:
         vhost: str,
         expected: Collection[str] = (),
         certificates: Callable[[], Mapping[str, float]] = dict,
+        *,
+        has_own_user: bool = True,
     ) -> None:
         self._name = name
         self._reports_of = ask
@@ -112,6 +121,13 @@ class Surveyor:
         self._certificates_due_s = time.monotonic()
         self._online: set[str] = set()
         self._gone_s: dict[str, float] = {}
+        self._has_own_user = has_own_user
+        #: the task queues of the last survey, by actor and role
+        self._task_queues: dict[tuple[str, str], Mapping[str, Any]] = {}
+        #: the actors that had service queues in the last survey
+        self._lost: set[str] = set()
+        #: the results of `tasks_in` in the last survey, by the numbers that they depend on
+        self._counts: dict[tuple[object, ...], int | None] = {}
 
     def connected(self) -> list[str]:
         """Return the connected actors, or the expected ones if the API is missing. Raises like `look`."""
@@ -128,10 +144,12 @@ class Surveyor:
         Raises:
             MsgConnectionError: there is no information, because the management API is not available, and no
                 actors are expected.
+            IgnoredLoginError: all connected actors ignore the observer's login.
         """
         sights = {name: Sight(name, "offline") for name in self._expected}
         failure: str | None = None
         short_of: Sequence[str] = ()
+        ignoring: Sequence[str] = ()
         try:
             short_of, connected = self._api.alarms(), self._queues(sights)
         except MsgConnectionError as e:
@@ -141,8 +159,12 @@ class Surveyor:
         if short_of:
             for name in connected:
                 sights[name].presence = "connected"
-        else:
+        elif failure or self._has_own_user:
             self._ask(sights, connected, timeout_s)
+        else:
+            ignoring = self._ask_those_who_listen(sights, connected, timeout_s)
+        unread = {} if failure else self._discount_cancelled(sights)
+        self._drop_stopped(sights, connected)
         for name in connected.difference(self._expected):
             sight = sights[name]
             if sight.presence == "offline" and not sight.backlogs and sight.dead_lettered == 0:
@@ -151,19 +173,18 @@ class Surveyor:
         at_s = time.monotonic()
         if at_s >= self._certificates_due_s:
             self._certificates, self._certificates_due_s = self._read_certificates(), at_s + CERTIFICATES_S
-        return Survey(dict(sorted(sights.items())), failure, at_s, short_of, self._certificates)
+        return Survey(
+            dict(sorted(sights.items())), failure, at_s, short_of, self._certificates, ignoring, unread
+        )
 
     def _queues(self, sights: dict[str, Sight]) -> set[str]:
         """Add the broker's data, and return the connected actors that can be asked.
 
-        An actor that was stopped leaves its task queues for its return. If they are empty and the actor is
-        neither expected nor known from an earlier survey, it is not listed.
-        An actor that was lost also leaves its service queues, for ten
-        minutes, and is listed. Numbers may be missing: a broker counts new queues late, and without
-        statistics it counts none.
+        Numbers may be missing: a broker counts new queues late, and without statistics it counts none.
         """
+        self._task_queues, self._lost = {}, set()
         layouts = connected_layouts(self._api, self._vhost)
-        connected, lost = set(layouts) - {self._name}, set[str]()
+        connected = set(layouts) - {self._name}
         for name in connected:
             sight = sights.setdefault(name, Sight(name, "offline"))
             if not layouts[name]:
@@ -182,13 +203,62 @@ class Surveyor:
                 setattr(backlog, match["kind"], ready)
                 if match["kind"] == "tasks":
                     backlog.running = queue.get("messages_unacknowledged")
+                    self._task_queues[sight.name, match["role"]] = queue
                 else:
-                    lost.add(sight.name)
-        for name in sights.keys() - connected - lost - set(self._expected):
-            sight = sights[name]
-            if not (name in self._online or sight.tasks_waiting or sight.dead_lettered or sight.is_uncounted):
-                del sights[name]
+                    self._lost.add(sight.name)
         return {name for name in connected if layouts[name]}
+
+    def _discount_cancelled(self, sights: Mapping[str, Sight]) -> dict[str, int]:
+        """Count only real tasks in the backlogs of absent roles. Return the value for `Survey.unread`."""
+        reports = {name: sight.report for name, sight in sights.items() if sight.report}
+        awaited, unread, counts = awaited_tasks(reports), {}, {}
+        for (actor, role), queue in self._task_queues.items():
+            ready, target = queue.get("messages_ready"), f"{actor}/{role}"
+            is_missing = actor in reports and role not in reports[actor]["roles"]
+            if not ready or not (is_missing or sights[actor].presence == "offline"):
+                continue
+            key = (target, ready, queue.get("message_bytes"), awaited[target])
+            if key in self._counts:
+                tasks = counts[key] = self._counts[key]
+            else:
+                tasks = counts[key] = tasks_in(queue, awaited[target], self._api, self._vhost)
+            if tasks is None:
+                tasks = awaited[target]
+                unread[target] = ready - tasks
+            sights[actor].backlogs[role].tasks = tasks
+        self._counts = counts
+        return unread
+
+    def _drop_stopped(self, sights: dict[str, Sight], connected: set[str]) -> None:
+        """Remove the actors that were stopped, unless they are expected, have tasks, or were seen online.
+
+        Such an actor leaves its task queues for its return. An actor that was lost also leaves its service
+        queues, for ten minutes, and stays listed.
+        """
+        for name in sights.keys() - connected - self._lost - set(self._expected) - self._online:
+            sight = sights[name]
+            has_tasks = sight.tasks_waiting or sight.dead_lettered or sight.is_uncounted
+            if sight.presence == "offline" and not has_tasks:
+                del sights[name]
+
+    def _ask_those_who_listen(
+        self, sights: Mapping[str, Sight], connected: set[str], timeout_s: float
+    ) -> list[str]:
+        """Ask for reports, and return the actors that ignore our login. Raises IgnoredLoginError if all do.
+
+        An actor would log our request as a forgery, so it is not asked if we know that it verifies senders.
+        """
+        ignoring = set(own_users(self._api, self._vhost, connected).verifying)
+        self._ask(sights, connected - ignoring, timeout_s)
+        silent = own_users(
+            self._api, self._vhost, [name for name in connected if sights[name].presence == "silent"]
+        )
+        ignoring.update(silent.verifying, silent.unknown)
+        for name in ignoring:
+            sights[name].presence = "connected"
+        if ignoring and all(sights[name].presence == "offline" for name in connected - ignoring):
+            raise IgnoredLoginError(ignoring)
+        return sorted(ignoring)
 
     def _ask(self, sights: Mapping[str, Sight], connected: set[str], timeout_s: float) -> None:
         answers = self._reports_of(sorted(connected), timeout_s) if connected else {}

@@ -10,6 +10,7 @@ import pytest
 
 from roleml.messaging.exceptions import DecodeError, MsgConnectionError
 from roleml.monitoring import survey
+from roleml.monitoring.logins import IgnoredLoginError
 from roleml.monitoring.survey import CERTIFICATES_S, Backlog, Sight, Surveyor
 
 
@@ -144,3 +145,27 @@ def test_without_the_api_only_expected_actors_are_known(world: World) -> None:
         world.surveyor().connected()
     with pytest.raises(MsgConnectionError, match="no API"):
         world.surveyor().look(1)
+
+
+def look_as_administrator(world: Any, **verifies: str | None) -> survey.Survey:
+    """Survey actors that have their own broker users, and whose connections tell this about verifying."""
+    listed = [
+        {"user": f"app.{name}", "client_properties": {"verifies": told}} for name, told in verifies.items()
+    ]
+    world.get = lambda page, *_, columns: listed if page == "vhosts" else []
+    return Surveyor("me", world.ask, world, "app", has_own_user=False).look(1)
+
+
+def test_a_silent_actor_of_an_earlier_release_with_its_own_user_ignores_the_login(world: World) -> None:
+    world.answers = {"old": None, "new": None}
+    with pytest.raises(IgnoredLoginError, match=r"\(new.* old\)"):
+        look_as_administrator(world, old=None, new="yes")
+    assert world.asked == [["old"]]
+
+
+def test_the_actors_that_accept_the_login_are_shown_beside_those_that_ignore_it(world: World) -> None:
+    world.answers = {"own": None, "frozen": None, "shared": {}}
+    found = look_as_administrator(world, own="yes", frozen="no")
+    presences = {name: sight.presence for name, sight in found.actors.items()}
+    assert presences == {"frozen": "silent", "own": "connected", "shared": "online"}
+    assert found.ignoring == ["own"]

@@ -106,6 +106,7 @@ def _examine(broker: BrokerURL, arguments: argparse.Namespace) -> Iterator[Findi
     from roleml.messaging.rabbitmq.admin.management import ManagementAPI
     from roleml.messaging.rabbitmq.admin.tls import certificate_ends
     from roleml.monitoring.diagnosis import findings, silent_actors
+    from roleml.monitoring.logins import REMEDY, IgnoredLoginError
     from roleml.monitoring.problems import problems
     from roleml.monitoring.survey import Survey
 
@@ -121,6 +122,8 @@ def _examine(broker: BrokerURL, arguments: argparse.Namespace) -> Iterator[Findi
     if failed <= {"name", "limits"}:
         try:
             survey = _survey(broker, arguments)
+        except IgnoredLoginError as error:
+            yield Finding("warning", "connection", f"could not ask the actors: {error.cause}", REMEDY)
         except MsgConnectionError as error:
             unasked = error
     survey = survey or Survey({}, None, 0.0, certificates=certificate_ends(broker))

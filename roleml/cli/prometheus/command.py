@@ -26,7 +26,8 @@ process only. The actors are found through the broker's management plugin, or a 
 
 EXIT_CODES = """\
 exit codes: 130 interrupted; 143 stopped by SIGTERM; 2 usage error, or the port is in use; 3 the broker cannot
-be reached, or the actors are unknown: enable the management plugin, or name a configuration"""
+be reached, the actors ignore this login, or they are unknown: enable the management plugin, or name a
+configuration"""
 
 
 def register(commands: Any) -> None:

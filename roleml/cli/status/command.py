@@ -45,8 +45,8 @@ Show the same as `roleml status`, with rates, and refresh it until Ctrl-C. {SOUR
 STATUS_CODES = """\
 exit codes: 0 success; 1 with --strict, an actor is not online, run() of a role has failed, tasks wait for a
 missing role, a handler is slow, a clock or a version differs, a certificate expires soon, a hub or site has a
-fault such as a full disk, or the broker has an alarm; 2 usage error; 3 the broker cannot be reached, or the
-actors are unknown: enable the management plugin, or name a configuration"""
+fault such as a full disk, or the broker has an alarm; 2 usage error; 3 the broker cannot be reached, the
+actors ignore this login, or they are unknown: enable the management plugin, or name a configuration"""
 
 TOP_CODES = """\
 exit codes: 0 success; 2 usage error; 3 as for status; 130 interrupted"""
@@ -81,6 +81,7 @@ def run_status(arguments: argparse.Namespace) -> int:
     from roleml.hub.common.messages import HUB
     from roleml.hub.common.status_text import status_lines
     from roleml.messaging.exceptions import MsgConnectionError
+    from roleml.monitoring.logins import IgnoredLoginError
 
     invitation = chosen_invitation(arguments)
     if invitation:
@@ -91,6 +92,8 @@ def run_status(arguments: argparse.Namespace) -> int:
         overview = _overview(arguments) if "hub" in survey.reports.get(HUB, {}).get("roles", ()) else None
     except Interruption as interruption:
         return interruption.exit_code
+    except IgnoredLoginError:  # a hub would ignore it too
+        raise
     except (MsgConnectionError, CommandError):  # the users of a hub need no right to survey the broker
         if arguments.config is not None or (overview := _overview(arguments)) is None:
             raise

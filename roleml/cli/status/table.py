@@ -77,6 +77,10 @@ def remarks(survey: Survey, width: int = 0) -> list[str]:
     told += [f"! {problem.text}" for problem in problems(survey)]
     told += [f"! {trouble}" for sight in sights for trouble in _troubles(sight, survey)]
     told += [f"  {delay}" for sight in sights for delay in _delays(sight, survey)]
+    told += [
+        f"  no running actor waits for {counted(number, 'message')} to {target}, such as cancelled tasks"
+        for target, number in survey.unread.items()
+    ]
     told = list(map(printable, told))
     if not width:
         return told
@@ -128,7 +132,8 @@ def _troubles(sight: Sight, survey: Survey) -> Iterator[str]:
     if sight.presence == "offline" and sight.gone_s is not None:
         yield f"{sight.name} went offline {ago(sight.gone_s)} ago"
     if sight.presence in ("offline", "silent") and sight.tasks_waiting:
-        yield f"{sight.tasks_waiting} tasks are waiting for {sight.name}, which is {sight.presence}"
+        tasks = "1 task is" if sight.tasks_waiting == 1 else f"{sight.tasks_waiting} tasks are"
+        yield f"{tasks} waiting for {sight.name}, which is {sight.presence}"
     if sight.presence in ("offline", "silent") and sight.is_uncounted:
         yield (
             f"tasks may wait for {sight.name}, which is {sight.presence}: the broker has not counted them; "

@@ -257,7 +257,7 @@ class ArrivingTasks:
             each.task for each in self._trials.waiting if each.ledger is self._ledger and each.held
         ]
         for task in (*self._handover.waiting_tasks(), *behind_trial):
-            if _is_same_task(task.envelope, cancellation.envelope):
+            if is_same_task(task.envelope, cancellation.envelope):
                 self._fail_as_cancelled(task.envelope)
                 self._ledger.cancel(task.request)
         self._handover.deliver_now(cancellation)
@@ -433,7 +433,7 @@ class Backlog:
 
     def cancel(self, cancellation: Envelope) -> list[Envelope]:
         """Remove a cancelled task. Return its other calls with the same key, which are removed, too."""
-        same = [task for task in self.envelopes() if _is_same_task(task, cancellation)]
+        same = [task for task in self.envelopes() if is_same_task(task, cancellation)]
         self.copies = {key: task for key, task in self.copies.items() if task not in same}
         self._tasks = [each for each in self._tasks if each[1].envelope not in same]
         return [task for task in same if task.id != cancellation.id]
@@ -472,7 +472,8 @@ class Backlog:
             self._complete()
 
 
-def _is_same_task(task: Envelope, cancellation: Envelope) -> bool:
+def is_same_task(task: Envelope, cancellation: Envelope) -> bool:
+    """Return true if a cancellation names this task, by its id or its key."""
     if task.source[0] == cancellation.source[0] and task.id == cancellation.id:
         return True
     name = (cancellation.source, cancellation.target, cancellation.channel, cancellation.key)

@@ -252,9 +252,14 @@ class BrokerURL:
                 "build": build_id(),
                 "platform": f"Python {platform.python_version()}",
                 "information": f"pika {pika.__version__}",
+                "verifies": "yes" if self._verifies_senders() else "no",
                 **properties,
             },
         )
+
+    def _verifies_senders(self) -> bool:
+        """Return True if the actor to which this user belongs has an identity: see `identity_of`."""
+        return self.user.rpartition(".")[0] == self.vhost and self.options.get("identity") != "claimed"
 
     def _credentials(self) -> pika.PlainCredentials | pika.credentials.ExternalCredentials:
         if password := self.password:

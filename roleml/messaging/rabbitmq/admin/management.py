@@ -135,6 +135,13 @@ class ManagementAPI:
         """Send data to a path. Raises the errors of `get`."""
         self._ask("POST", path, json.dumps(body).encode())
 
+    def peek_headers(self, vhost: str, queue: str, most: int) -> list[Mapping[str, Any]]:
+        """Return the headers of a queue's first messages, which are requeued. Raises the errors of `get`."""
+        request = {"count": most, "ackmode": "ack_requeue_true", "encoding": "base64", "truncate": 0}
+        reply = self._ask("POST", ("queues", vhost, queue, "get"), json.dumps(request).encode())
+        # RabbitMQ 3 has an empty list in place of an empty object.
+        return [(each["properties"] or {}).get("headers") or {} for each in self._decode(reply)]
+
     def import_definitions(self, definitions: Mapping[str, Any]) -> None:
         """Add or replace users, vhosts and the like. Raises the errors of `get`.
 

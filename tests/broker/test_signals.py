@@ -1,0 +1,189 @@
+"""The monitoring commands raise no false alarm for cancelled tasks, or for a login that actors ignore."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+import roleml.essentials as rml
+from roleml.cli.main import main
+from roleml.messaging.rabbitmq.admin.management import ManagementAPI
+from roleml.messaging.rabbitmq.admin.permissions import Provision
+from roleml.messaging.rabbitmq.chunks import LARGEST_BYTES
+from tests.actors import DEADLINE_S, Actors, Probe, at, wait_until
+from tests.broker.fixtures import vhost_on
+from tests.broker.node import Node
+
+pytestmark = pytest.mark.broker
+
+QUEUE = "q.pod.worker.tasks"
+PASSWORD = "secret"
+#: runs a command with a URL, and returns its exit code and its output in one line
+Command = Callable[..., tuple[int, str]]
+
+
+class Worker(rml.Role):
+    def __init__(self) -> None:
+        super().__init__()
+        self.done: list[int] = []
+
+    @rml.Task(expand=True)
+    def work(self, _: rml.RoleInstanceID, number: int, data: bytes = b"") -> None:
+        self.done.append(number)
+
+
+class Application:
+    """A vhost with actors, which log in as the administrator until `provision` is called."""
+
+    def __init__(self, node: Node, vhost: str, actors: Actors) -> None:
+        self.node, self.vhost, self.actors = node, vhost, actors
+        self.administrator = actors.broker = node.url(vhost=vhost)
+        self.management = f"http://{node.admin}:{node.admin}@127.0.0.1:{node.management_port}"
+        self.api = ManagementAPI(self.management)
+        self.users: list[str] = []
+
+    def provision(self, options: str = "") -> None:
+        """Give each actor and the observer alice a broker user."""
+        users = Provision(self.vhost, dict.fromkeys(["pod", "boss", "alice"], PASSWORD), observers=["alice"])
+        self.api.import_definitions(users.definitions())
+        self.users = [users.user_of(name) for name in users.passwords]
+        self.actors.broker = f"amqp://{{actor}}:{PASSWORD}@127.0.0.1:{self.node.port}/{self.vhost}{options}"
+
+    def as_administrator(self) -> list[str]:
+        return ["--broker", self.administrator, "--management", self.management]
+
+    def as_observer(self) -> list[str]:
+        management = f"http://{self.vhost}.alice:{PASSWORD}@127.0.0.1:{self.node.management_port}"
+        return ["--broker", self.actors.broker, "--name", "alice", "--management", management]
+
+    def stop_worker(self) -> Probe:
+        """Start and stop the worker, and return a role that can call it."""
+        self.actors.start("pod", {"worker": Worker()}).stop()
+        probe = Probe()
+        self.boss = self.actors.start("boss", {"probe": probe})
+        return probe
+
+    def wait_for_messages(self, at_least: int) -> None:
+        wait_until(lambda: self.api.get("queues", self.vhost, QUEUE).get("messages_ready", 0) >= at_least, 60)
+
+    def wait_for_connections(self, actor: str) -> None:
+        def is_listed() -> bool:
+            listed = self.api.get("vhosts", self.vhost, "connections")
+            return sum(each["user"] == f"{self.vhost}.{actor}" for each in listed) == 2
+
+        wait_until(is_listed, 60)
+
+
+@pytest.fixture
+def app(managed_node: Node) -> Iterator[Application]:
+    with vhost_on(managed_node) as vhost:
+        app = Application(managed_node, vhost, Actors())
+        yield app
+        app.actors.stop()
+        for user in app.users:
+            managed_node.delete_user(user)
+
+
+@pytest.fixture
+def command(capsys: pytest.CaptureFixture[str]) -> Command:
+    def run(*words: str) -> tuple[int, str]:
+        capsys.readouterr()
+        code = main(list(words))
+        return code, " ".join("".join(capsys.readouterr()).split())
+
+    return run
+
+
+def send(probe: Probe, number: int, **payloads: Any) -> Any:
+    return probe.call_task(at("pod/worker"), "work", {"number": number}, payloads)
+
+
+def test_a_cancelled_task_is_no_backlog_even_after_its_caller_has_left(
+    app: Application, command: Command
+) -> None:
+    send(app.stop_worker(), 1).cancel()
+    app.wait_for_messages(2)
+    app.boss.stop()
+    assert command("status", "--strict", *app.as_administrator()) == (0, "0 of 0 actors online")
+    assert "backlog of" not in command("doctor", *app.as_administrator())[1]
+
+    app.actors.start("pod")  # it returns without the role
+    code, text = command("status", "--strict", *app.as_administrator())
+    assert code == 0, text
+
+
+def test_only_tasks_that_will_run_are_counted_and_counting_does_not_disturb_them(
+    app: Application, command: Command
+) -> None:
+    probe = app.stop_worker()
+    send(probe, 1)
+    send(probe, 2).cancel()
+    send(probe, 3, data=os.urandom(LARGEST_BYTES + 1))  # in chunks
+    last = send(probe, 4)
+    app.wait_for_messages(7)
+    for _ in range(3):
+        code, text = command("status", "--strict", *app.as_administrator())
+        assert code == 1
+        assert "! 3 tasks are waiting for pod, which is offline" in text
+    assert "pod/worker has a backlog of 3 tasks" in command("doctor", *app.as_administrator())[1]
+
+    worker = Worker()
+    app.actors.start("pod", {"worker": worker})
+    last.result(DEADLINE_S)
+    wait_until(lambda: len(worker.done) == 3)
+    assert sorted(worker.done) == [1, 3, 4]
+
+
+def test_an_observer_that_may_not_read_queues_counts_the_tasks_that_callers_await(
+    app: Application, command: Command
+) -> None:
+    app.provision()
+    probe = app.stop_worker()
+    send(probe, 1).cancel()
+    task = send(probe, 2)
+    app.wait_for_messages(3)
+    code, text = command("status", "--strict", *app.as_observer())
+    assert code == 1
+    assert "! 1 task is waiting for pod" in text
+
+    task.cancel()
+    app.wait_for_messages(4)
+    code, text = command("status", "--strict", *app.as_observer())
+    assert code == 0, text
+    assert "no running actor waits for 4 messages to pod/worker" in text
+
+
+@pytest.mark.extra
+def test_the_administrator_is_told_which_login_the_actors_answer(app: Application, command: Command) -> None:
+    app.provision()
+    app.actors.start("pod", {"worker": Worker()})
+    app.wait_for_connections("pod")
+    for words in (["status"], ["status", "--json"], ["top"], ["prometheus", "--port", "0"]):
+        code, text = command(*words, *app.as_administrator())
+        assert code == 3, text
+        assert "ignore this login, even an administrator's (pod)" in text
+        assert "--observer NAME" in text
+        assert "actors online" not in text
+    code, text = command("doctor", *app.as_administrator())
+    assert code == 0, text
+    assert "could not ask the actors" in text
+    assert "no messages are waiting" in text
+    assert "does not reply" not in text
+
+    code, text = command("status", "--strict", *app.as_observer())
+    assert code == 0, text
+    assert "rejected" not in text
+
+
+def test_actors_that_do_not_verify_senders_answer_the_administrator(
+    app: Application, command: Command
+) -> None:
+    app.provision("?identity=claimed")
+    app.actors.start("pod", {"worker": Worker()})
+    app.wait_for_connections("pod")
+    code, text = command("status", "--strict", *app.as_administrator())
+    assert code == 0, text
+    assert "1 of 1 actors online" in text
