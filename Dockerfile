@@ -1,12 +1,12 @@
-# An image with RoleML and the packages of the extras in EXTRAS: by default those for tables, secure sums and noise, without torch.
+# An image with RoleML and the packages of the extras in EXTRAS: by default tables, secure sums, noise and monitoring, without torch.
 #
 #   docker build -t roleml .
-#   docker build -t roleml-torch --build-arg EXTRAS=tables,secure,privacy,torch .
+#   docker build -t roleml-torch --build-arg EXTRAS=tables,secure,privacy,prometheus,otel,torch .
 #   docker run --rm -v "$PWD:/work" -e ROLEML_BROKER=... roleml run client.yaml
 ARG PYTHON=3.12
 
 FROM python:${PYTHON}-slim AS build
-ARG EXTRAS=tables,secure,privacy
+ARG EXTRAS=tables,secure,privacy,prometheus,otel
 WORKDIR /src
 COPY pyproject.toml constraints.txt README.md LICENSE ./
 RUN python -m venv /opt/build && /opt/build/bin/pip install --no-cache-dir --constraint constraints.txt hatchling

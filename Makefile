@@ -154,7 +154,8 @@ histories: $(VENV)/.dev broker ## check the guarantees against seeded schedules 
 soak: $(VENV)/.dev broker ## an hour of calls, events and restarts into tests/faults/RESULTS.md, or ARGS="--minutes 5"
 	@MALLOC_MMAP_THRESHOLD_=131072 $(BIN)/python -m tests.faults.soak --page tests/faults/RESULTS.md $(ARGS)
 
-compose: $(VENV)/.dev ## ten sites, five runs and their faults in Docker
+compose: $(VENV)/.dev ## in Docker: the demo while its clients come and go, then ten sites, five runs and their faults
+	$(BIN)/python -m tests.compose.churn
 	$(BIN)/python -m tests.compose.standing
 
 fuzz: $(VENV)/.dev $(VENV)/.fuzz ## coverage-guided fuzzing of all decoders (three minutes, or ARGS="--seconds 60 header")

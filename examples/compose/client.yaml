@@ -4,7 +4,7 @@ relationships:
   server: [server/registration]
 roles:
   trainer:
-    class: roleml.library.trainers.EpochTrainer
+    class: federation.RatingTrainer
     callers: server
     impl:
       model:

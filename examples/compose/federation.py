@@ -1,4 +1,4 @@
-"""Data for the clients of `docker-compose.yml`, and a summary. All other roles come from the library."""
+"""The clients' data, a filtered subscription and a summary for `docker-compose.yml`."""
 
 from __future__ import annotations
 
@@ -13,9 +13,12 @@ import numpy as np
 
 import roleml.essentials as rml
 from roleml.library.data import DigitsDataset, XYDataset
+from roleml.library.trainers import EpochTrainer
 
 #: time limit for the last events of a run, which may arrive after its result
 LAST_EVENTS_S = 10.0
+#: an epoch with a higher loss is poor
+POOR_LOSS = 1.0
 
 
 class LocalDigits(XYDataset):
@@ -25,6 +28,24 @@ class LocalDigits(XYDataset):
         digits = DigitsDataset("train")
         drawn = np.random.default_rng(zlib.crc32(socket.gethostname().encode())).permutation(len(digits.y))
         super().__init__(digits.x[drawn[:samples]], digits.y[drawn[:samples]])
+
+
+class RatingTrainer(EpochTrainer):
+    """A trainer that rates its epochs. The broker can only test for equality, so the event has a flag."""
+
+    epoch_rated = rml.Event()
+
+    @rml.EventHandler("trainer", "epoch-completed")
+    def rate(self, _: rml.RoleInstanceID, args: rml.Args, __: rml.Payloads) -> None:
+        self.epoch_rated.emit(args={**args, "poor": args["loss"] > POOR_LOSS})
+
+
+class PoorEpochs(rml.Role):
+    """A subscriber that reports the clients' poor epochs. The broker drops the events of all other epochs."""
+
+    @rml.EventHandler("client", "epoch-rated", conditions={"poor": True})
+    def report(self, client: rml.RoleInstanceID, args: rml.Args, __: rml.Payloads) -> None:
+        print(f"{client.actor_name} had a poor epoch: loss {args['loss']:.2f}", flush=True)
 
 
 class Experiment(rml.Role, rml.Runnable):

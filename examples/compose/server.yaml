@@ -27,6 +27,7 @@ roles:
             options: {part: test}
           combiner: roleml.library.data.combine
           batch_size: 500
+  poor-epochs: {class: federation.PoorEpochs, callers: []}
   registration:
     class: roleml.library.initiator.ServerInitiator
     callers: client.*

@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -137,6 +138,13 @@ class Containers(World):
         return docker("port", self._container(name), str(port)).strip()
 
 
+def print_steps(steps: Iterable[str]) -> None:
+    """Run a scenario, and print each step with the time since its beginning."""
+    began_s = time.monotonic()
+    for text in steps:
+        print(f"{time.monotonic() - began_s:4.0f} s  {text}", flush=True)
+
+
 def main() -> None:
     with (
         tempfile.TemporaryDirectory(prefix="roleml-") as folder,
@@ -144,9 +152,7 @@ def main() -> None:
     ):
         print("building the image, and starting the broker", file=sys.stderr)
         world.build()
-        began_s = time.monotonic()
-        for text in five_runs(world, world, world.queues):
-            print(f"{time.monotonic() - began_s:4.0f} s  {text}", flush=True)
+        print_steps(five_runs(world, world, world.queues))
 
 
 if __name__ == "__main__":

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
+import sys
+import time
 from pathlib import Path
 
 import jsonschema
@@ -106,12 +109,22 @@ def test_the_commands_are_valid_and_their_files_exist() -> None:
     assert "{host}" in parser().parse_args(services()["client"]["command"]).name
 
 
-def test_the_health_check_of_actors_uses_their_ready_file() -> None:
-    for name in ("server", "client", "hub", "north", "south", "west"):
-        service = services()[name]
-        ready_file = str(parser().parse_args(service["command"]).ready_file)
-        assert service["healthcheck"]["test"] == ["CMD", "test", "-e", ready_file]
-        assert Path(ready_file).parent == Path(service["tmpfs"][0])
+@pytest.mark.skipif(sys.platform != "linux", reason="the check needs GNU find, like that of the image")
+@pytest.mark.parametrize("name", ["server", "client", "hub", "north", "south", "west"])
+def test_an_actor_is_healthy_only_while_its_ready_file_is_fresh(name: str, tmp_path: Path) -> None:
+    service, file = services()[name], tmp_path / "ready"
+    ready_file = parser().parse_args(service["command"]).ready_file
+    assert ready_file.parent == Path(service["tmpfs"][0])
+    check = [word.replace(str(ready_file), str(file)) for word in service["healthcheck"]["test"][1:]]
+
+    def is_healthy() -> bool:
+        return subprocess.run(check, capture_output=True, check=False).returncode == 0
+
+    assert not is_healthy()
+    file.touch()
+    assert is_healthy()
+    os.utime(file, (time.time() - 30,) * 2)
+    assert not is_healthy()
 
 
 def test_each_standing_container_has_only_its_own_login_and_data() -> None:
@@ -184,6 +197,7 @@ def test_the_files_of_the_image_exist_and_it_has_neither_torch_nor_a_root_user()
     installed = " ".join(re.findall(rf"^(?:{extras.replace(',', '|')}) = (.*)$", project, re.MULTILINE))
     assert "cryptography" in installed
     assert all(name in installed for name in ("dp-accounting", "pyarrow", "openpyxl"))
+    assert all(name in installed for name in ("prometheus-client", "opentelemetry-exporter-otlp"))
     assert "torch" not in installed
     assert [line for line in lines if line.startswith("USER ")][-1] == "USER roleml"
     assert 'ENTRYPOINT ["roleml"]' in lines
@@ -195,3 +209,9 @@ def test_the_actors_of_the_stack_need_only_packages_of_the_image() -> None:
         text = file.read_text(encoding="utf-8").replace("!include", "")
         assert yaml.safe_load(text)["name"] == file.stem
         assert "torch" not in text
+
+
+def test_the_command_of_the_manual_adds_torch_to_the_image_that_the_services_use() -> None:
+    (extras,) = re.findall(r"ARG EXTRAS=(.*)", (ROOT / "Dockerfile").read_text(encoding="utf-8"))
+    command = f"docker build -t {services()['client']['image']} --build-arg EXTRAS={extras},torch ."
+    assert command in (ROOT / "docs/deploy/processes.md").read_text(encoding="utf-8")

@@ -12,6 +12,7 @@ import pika
 import pytest
 
 from roleml.library.recorder.entries import RECORD, read_record
+from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import wait_until
 from tests.broker.client import channel_to
@@ -79,6 +80,10 @@ class Stack:
         assert code == 0, text
         return text
 
+    def header_bindings(self, exchange: str) -> list[dict[str, str]]:
+        api = ManagementAPI(f"http://roleml@127.0.0.1:{self.node.management_port}", password=PASSWORD)
+        return [each["arguments"] for each in api.get("exchanges", "roleml", exchange, "bindings", "source")]
+
     def wait_until_healthy(self, host: str) -> None:
         wait_until((self.folder / f"{host}-ready").exists, 90.0)
 
@@ -103,6 +108,9 @@ def test_a_run_begins_again_after_a_restart_of_the_server_and_continues_without_
     stack = Stack(tmp_path, node)
     with running(stack) as programs:
         conductor = programs["conductor"]
+        programs["server"].line_with("had a poor epoch")
+        bindings = stack.header_bindings("x.client-host0.trainer.epoch-rated.where")
+        assert {"x-match": "all", "a.poor": "n:1"} in bindings
         programs["server"].kill()
         with stack.start("server", "server"):
             conductor.line_with("the server is back")
