@@ -127,7 +127,7 @@ class Surveyor:
         #: the actors that had service queues in the last survey
         self._lost: set[str] = set()
         #: the results of `tasks_in` in the last survey, by the numbers that they depend on
-        self._counts: dict[tuple[object, ...], int | None] = {}
+        self._counts: dict[tuple[str, int, int | None, int], int | None] = {}
 
     def connected(self) -> list[str]:
         """Return the connected actors, or the expected ones if the API is missing. Raises like `look`."""
