@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq import large_bodies
 from roleml.messaging.rabbitmq.headers import MalformedError, envelope_of
 from roleml.messaging.rabbitmq.tasks import is_same_task
 
@@ -53,17 +54,23 @@ def tasks_in(queue: Mapping[str, Any], awaited: int, api: ManagementAPI, vhost: 
             HTTPStatus.FORBIDDEN,
         )
         return None if is_forbidden else ready
-    return len(uncancelled_tasks(headers))
+    return count_uncancelled(headers)
 
 
-def uncancelled_tasks(messages: Iterable[Mapping[str, Any]]) -> list[Envelope]:
-    """Return the tasks that will run, given the headers of a queue's messages in order."""
+def count_uncancelled(messages: Iterable[Mapping[str, Any]]) -> int:
+    """Count the tasks that will run, given the headers of a queue's messages in order.
+
+    A message that is not RoleML's counts too, since somebody has meant it as a task.
+    """
+    foreign = 0
     tasks: dict[tuple[str, str], Envelope] = {}
     cancelled = set()
     for headers in messages:
         try:
             envelope = envelope_of(headers)
-        except MalformedError:  # a chunk, or not a message of RoleML
+        except MalformedError:
+            if headers.get("kind") != large_bodies.KIND:
+                foreign += 1
             continue
         call = (envelope.source[0], envelope.id)
         if envelope.kind is Kind.CANCEL:
@@ -72,4 +79,4 @@ def uncancelled_tasks(messages: Iterable[Mapping[str, Any]]) -> list[Envelope]:
             tasks = {each: task for each, task in tasks.items() if each not in cancelled}
         elif envelope.kind is Kind.TASK and call not in cancelled:
             tasks[call] = envelope
-    return list(tasks.values())
+    return len(tasks) + foreign

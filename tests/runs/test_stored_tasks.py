@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.monitoring.stored_tasks import MOST_BYTES, MOST_MESSAGES, tasks_in, uncancelled_tasks
+from roleml.monitoring.stored_tasks import MOST_BYTES, MOST_MESSAGES, count_uncancelled, tasks_in
 
 
 def message(kind: str, call: str, caller: str = "boss/boss", **more: str) -> dict[str, str]:
@@ -18,21 +18,21 @@ def message(kind: str, call: str, caller: str = "boss/boss", **more: str) -> dic
 @pytest.mark.parametrize(
     ("messages", "left"),
     [
-        ([message("task", "1"), message("cancel", "1"), message("task", "2")], ["2"]),
-        ([message("cancel", "1"), message("task", "1")], []),
-        ([message("cancel", "1"), message("task", "2")], ["2"]),
-        ([message("task", "1"), message("task", "1")], ["1"]),
-        ([message("task", "1"), message("cancel", "1", "other/boss")], ["1"]),
-        (
-            [message("task", "1", key="k"), message("cancel", "2", key="k"), message("task", "3", key="k")],
-            ["3"],
+        pytest.param([message("task", "1"), message("cancel", "1"), message("task", "2")], 1, id="pair"),
+        pytest.param([message("cancel", "1"), message("task", "1")], 0, id="overtaken"),
+        pytest.param([message("cancel", "1"), message("task", "2")], 1, id="lone cancellation"),
+        pytest.param([message("task", "1"), message("task", "1")], 1, id="copy"),
+        pytest.param([message("task", "1"), message("cancel", "1", "other/boss")], 1, id="other caller"),
+        pytest.param([message("task", "1", key="k"), message("cancel", "2", key="k")], 0, id="same key"),
+        pytest.param(
+            [message("cancel", "1", key="k"), message("task", "2", key="k")], 1, id="key used again"
         ),
-        ([{"kind": "chunk", "from": "boss"}, {}, message("task", "1")], ["1"]),
+        pytest.param([{"kind": "chunk", "from": "boss"}, message("task", "1")], 1, id="chunk"),
+        pytest.param([{}], 1, id="foreign"),
     ],
-    ids=["pair", "overtaken", "lone cancellation", "copy", "other caller", "same key", "chunk and stranger"],
 )
-def test_a_task_counts_once_unless_it_is_cancelled(messages: list[dict[str, str]], left: list[str]) -> None:
-    assert [task.id for task in uncancelled_tasks(messages)] == left
+def test_a_task_counts_once_unless_it_is_cancelled(messages: list[dict[str, str]], left: int) -> None:
+    assert count_uncancelled(messages) == left
 
 
 @pytest.mark.parametrize(
