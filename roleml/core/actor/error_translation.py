@@ -83,6 +83,8 @@ def at_caller(error: Exception) -> Exception:
         role_error.__cause__ = RemoteTraceback(error.remote_traceback) if error.remote_traceback else error
     elif isinstance(error, RoleInteractionError):
         role_error = error
+        if error.remote_type is None and error.__cause__ is not None:  # raised by a role of this actor
+            error.remote_type = type(error.__cause__).__name__
     else:
         return error
     role_error.outgoing = True

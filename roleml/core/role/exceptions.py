@@ -13,8 +13,8 @@
     RuntimeError
     `- NoSuchRoleError           this actor hosts no role of that name
 
-The error of a failed remote handler has two more attributes: ``remote_type`` (the name of the exception
-    class) and ``remote_traceback`` (text), which a printed traceback shows as the cause.
+The error of a failed handler names the original exception in ``remote_type``. A printed traceback shows that
+exception as the cause.
 """
 
 from __future__ import annotations
@@ -27,7 +27,9 @@ class RoleInteractionError(RoleMLError):
 
     code = "RML-R001"
 
+    #: the class name of the exception that the handler has raised, on any actor, such as "ValueError"
     remote_type: str | None = None
+    #: the traceback of that exception on another actor. Within one actor, ``__cause__`` is the exception.
     remote_traceback: str | None = None
     #: set on errors of an outgoing call, to distinguish them from the handler's own errors
     outgoing: bool = False

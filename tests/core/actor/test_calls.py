@@ -745,3 +745,21 @@ def test_handlers_and_callers_see_the_context_of_their_own_actor(actors: Actors)
     actors.start("Z", {"probe": probe})
     assert probe.call(at("A/where"), "where", {"path": ["B", "A", "A", "C"]}) == ["A", "B", "A", "A", "C"]
     assert Context.active_context().profile == ActorProfile("Z")
+
+
+@pytest.mark.parametrize("actor", ["A", "B"])
+@pytest.mark.parametrize("raised", [KeyError, AssertionError, CallerError])
+def test_an_error_names_the_type_that_the_handler_has_raised_on_any_actor(
+    actors: Actors, actor: str, raised: type[Exception]
+) -> None:
+    def fail(*_: Any) -> None:
+        raise raised("no")
+
+    cls = type("Failing", (Role,), {"ask": Service("ask")(fail), "work": Task("work")(lambda *_: fail())})
+    probe, target = Probe(), RoleInstanceID(actor, "failing")
+    actors.start("A", {"probe": probe, "failing": cls()})
+    actors.start("B", {"failing": cls()})
+    for call in (lambda: probe.call(target, "ask"), lambda: probe.call_task(target, "work").result()):
+        with pytest.raises((HandlerError, CallerError)) as caught:
+            call()
+        assert caught.value.remote_type == raised.__name__
