@@ -17,6 +17,7 @@ from typing import Any, cast
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID
+from roleml.core.role.channels import reject_deferred_result
 from roleml.core.role.types import Message
 from roleml.core.status import StatusControl, StatusError
 from roleml.messaging.envelope import Address, Kind
@@ -275,4 +276,5 @@ def _by_channel(jobs: Iterable[EventJob]) -> str:
 
 def _begin(work: Callable[[], Any], started: Started) -> None:
     started()
-    work()
+    if (result := work()) is not None:
+        reject_deferred_result(result)

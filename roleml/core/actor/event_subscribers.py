@@ -17,6 +17,7 @@ from roleml.core.actor.missed_events import MissedEvents
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.actor.subscriptions import ChannelID, Inlet, Inlets, Subscription
 from roleml.core.context import Context, RoleInstanceID, as_instance
+from roleml.core.role.channels import reject_deferred
 from roleml.core.role.exceptions import (
     ChannelNotFoundError,
     HandlerError,
@@ -215,6 +216,8 @@ class Events:
         origin = _channel_of(target, channel_name)
         if not callable(handler):
             raise TypeError(f"a function or method handles {origin}, not {handler!r}")
+        if not tag:  # a declared handler was checked with its class
+            reject_deferred(handler)
         subscription = Subscription(
             name, origin, tag, handler, parse_conditions(conditions), mode, one_at_a_time
         )

@@ -11,6 +11,7 @@ from typing import Any
 from roleml.core.actor.handler_stats import MOST_CHARACTERS, HandlerStats
 from roleml.core.context import Context
 from roleml.core.role.base import Role
+from roleml.core.role.channels import reject_deferred_result
 from roleml.core.role.exceptions import HandlerError
 from roleml.messaging.mailbox import Mailbox
 from roleml.shared.deadline import Deadline
@@ -60,7 +61,7 @@ class Runnables:
         with self._ctx.activate():
             try:
                 if self._await_members(name):
-                    role.run()
+                    reject_deferred_result(role.run())
             except Exception as error:
                 failure = error
                 if self._mailbox.is_released(name) and isinstance(error, HandlerError):

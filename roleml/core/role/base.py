@@ -12,8 +12,9 @@ from roleml.core.role.channels import (
     EventHandlerProperties,
     MemberHandlerProperties,
 )
-from roleml.core.role.declarations import declare_class
+from roleml.core.role.declarations import Declarations, publish_registries
 from roleml.core.role.exceptions import CallerError
+from roleml.core.role.mistakes import check_class, check_instance
 from roleml.core.role.proxies import Proxy
 from roleml.core.role.types import (
     Args,
@@ -110,6 +111,8 @@ class Role:
     made_on_demand: ClassVar[bool] = False
     #: elements that are made with the random numbers of another one, which is written as `actor/role.element`
     _seeded_like: ClassVar[Mapping[str, str]] = {}
+    #: see `roleml.core.role.channels.ARE_VALUES`
+    __roleml_are_values__: ClassVar[Callable[..., bool] | None] = None
 
     # class-level defaults, so that a subclass may omit super().__init__()
     #: The option `rounds` in the role's configuration. If it has grown since a checkpoint, tasks run again.
@@ -127,7 +130,9 @@ class Role:
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        declare_class(cls)
+        table = Declarations(cls)
+        check_class(cls, table)
+        publish_registries(cls, table)
 
     @property
     def name(self) -> str:
@@ -167,8 +172,9 @@ class Role:
         """Make this the role ``name`` of the actor ``base``. Called by the actor, once.
 
         Raises:
-            RuntimeError: this object is already a role of an actor.
+            RuntimeError: this object is already a role of an actor, or has its own attribute `_base`.
         """
+        check_instance(self, name)
         if self._base is not None:
             raise RuntimeError(f"this {type(self).__name__} is already the role {self._name!r} of an actor")
         self._name = name

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from numbers import Integral
-from types import FunctionType
+from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType
 from typing import Any, Literal, TypeVar, get_args, overload
 
 from roleml.core.context import RoleInstanceID
@@ -25,6 +25,12 @@ MemberChange = Literal["joined", "left", "lost", "back"]
 
 #: attribute of a decorated method that holds its declaration
 MARK = "__roleml_channel__"
+#: attribute of a decorated method that holds the declarations which an upper decorator has replaced
+REPLACED_MARKS = "__roleml_replaced_channels__"
+#: attribute of a handler that passes the entries of a message to its method
+EXPANDS = "__roleml_expands__"
+#: attribute of a role class with expanded overrides that holds `roleml.core.role.overrides.are_values`
+ARE_VALUES = "__roleml_are_values__"
 #: The arg with the round of a run. An expanded handler only gets it in `**options`, so none has to know it.
 ROUND_HINT = "rml_round"
 
@@ -52,7 +58,7 @@ class HandlerProperties:
     @functools.cached_property
     def parameters(self) -> frozenset[str] | None:
         """The names that the handler accepts in args and payloads; None if it accepts any."""
-        return None if self.expanded is None else _accepted(self.expanded)
+        return None if self.expanded is None else accepted_names(self.expanded)
 
 
 def _everyone(_: RoleInstanceID) -> bool:
@@ -97,6 +103,9 @@ class HandlerDecorator:
 
     An expanded handler can also be called with its own signature, by ``super()`` or in a test. Only a call
     with exactly two mappings after the caller, and no keywords, is interpreted as ``args`` and ``payloads``.
+
+    An override without a decorator is expanded too, if it has its parent's parameters, and it can pass any
+    values to ``super()``. One that takes ``*args``, or two parameters of other names, gets the two dicts.
     """
 
     def __init__(self, *, expand: bool = False) -> None:
@@ -111,7 +120,7 @@ class HandlerDecorator:
         return self._mark(self._expanding(method) if self.expand else method)
 
     def _expanding(self, method: Handler) -> Handler:
-        return _expanding(method)
+        return expanding(method)
 
     def _mark(self, handler: Handler) -> Handler:
         return handler
@@ -128,11 +137,7 @@ def _check_function(method: Any, number: int, called: str, hint: str = "", *, pa
         )
     if not callable(method):
         raise TypeError(f"a handler must be a function, not {type(method).__name__}")
-    if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
-        raise TypeError(
-            f"{method.__qualname__} is an async function; write it without 'async': a handler runs in a "
-            "thread of its own, where it may block"
-        )
+    reject_async(method)
     if not isinstance(method, FunctionType):
         return
     # Check the function's own signature: the wrapper that a decorator returns must accept the call itself.
@@ -144,7 +149,47 @@ def _check_function(method: Any, number: int, called: str, hint: str = "", *, pa
         raise TypeError(f"{method.__qualname__}{signature} cannot be called as {called}: {e}{hint}") from None
 
 
-def _accepted(method: Callable[..., Any]) -> frozenset[str] | None:
+def reject_async(method: Any) -> None:
+    """Raise ``TypeError`` for an async function, whose body no caller would run."""
+    if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
+        raise TypeError(
+            f"{_title(method)} is an async function; write it without 'async': it runs in a thread of its "
+            "own, where it may block, or call asyncio.run()"
+        )
+
+
+def reject_deferred(method: Any) -> None:
+    """Raise ``TypeError`` for an async function or a generator. Use it if nobody gets the method's result."""
+    reject_async(method)
+    if inspect.isgeneratorfunction(method):
+        raise TypeError(
+            f"{_title(method)} is a generator, so its body would never run; write it without 'yield'"
+        )
+
+
+def reject_deferred_result(result: object) -> None:
+    """Raise ``TypeError`` if a method whose result nobody gets has returned a coroutine or a generator.
+
+    This finds what `reject_deferred` cannot see, such as an async function behind a decorator.
+    """
+    if isinstance(result, CoroutineType | AsyncGeneratorType):
+        if isinstance(result, CoroutineType):
+            result.close()
+        raise TypeError(
+            f"{result.__qualname__} is an async function, and nobody awaits it; write it without 'async', or "
+            "call it with asyncio.run()"
+        )
+    if isinstance(result, GeneratorType) and inspect.getgeneratorstate(result) == inspect.GEN_CREATED:
+        raise TypeError(
+            f"{result.__qualname__} is a generator, so its body has not run; write it without 'yield'"
+        )
+
+
+def _title(method: Any) -> str:
+    return getattr(method, "__qualname__", None) or repr(method)
+
+
+def accepted_names(method: Callable[..., Any]) -> frozenset[str] | None:
     """Return the names of the keyword arguments that a method accepts after the caller; None if any.
 
     A decorator's wrapper with `**keywords` accepts what the wrapped method does.
@@ -160,15 +205,19 @@ def _accepted(method: Callable[..., Any]) -> frozenset[str] | None:
     return None
 
 
-def _expanding(method: Handler, accepted: frozenset[str] | None = None) -> Handler:
+def expanding(method: Handler, accepted: frozenset[str] | None = None) -> Handler:
     """Return the handler for a method. It leaves out names that are not in `accepted`, if that is given."""
-    takes_any_name = _accepted(method) is None
+    takes_any_name = accepted_names(method) is None
 
     @functools.wraps(method)
     def handler(*given: Any, **keywords: Any) -> Any:
         if len(given) == 4 and not keywords:
             self, caller, args, payloads = given
             if isinstance(args, Mapping) and isinstance(payloads, Mapping):
+                # Found through the class, since this code is pickled for actors of earlier releases too.
+                are_values = getattr(type(self), ARE_VALUES, None)
+                if are_values is not None and are_values(self, method, args, payloads):
+                    return method(*given)
                 if accepted is not None and not (accepted.issuperset(args) and accepted.issuperset(payloads)):
                     args = {name: value for name, value in args.items() if name in accepted}
                     payloads = {name: value for name, value in payloads.items() if name in accepted}
@@ -177,7 +226,14 @@ def _expanding(method: Handler, accepted: frozenset[str] | None = None) -> Handl
                 return method(self, caller, **args, **payloads)
         return method(*given, **keywords)
 
+    setattr(handler, EXPANDS, True)
     return handler  # type: ignore[return-value]  # replaces the method, with the signature of a handler
+
+
+def _set_mark(handler: Callable[..., Any], mark: object) -> None:
+    if hasattr(handler, MARK):
+        setattr(handler, REPLACED_MARKS, (*getattr(handler, REPLACED_MARKS, ()), getattr(handler, MARK)))
+    setattr(handler, MARK, mark)
 
 
 class _ChannelDecorator(HandlerDecorator):
@@ -204,7 +260,7 @@ class _ChannelDecorator(HandlerDecorator):
         properties = HandlerProperties(
             self.type, name, self.checkpoint, method, self.self_contained, self.concurrency
         )
-        setattr(handler, MARK, properties)
+        _set_mark(handler, properties)
         return handler
 
 
@@ -366,11 +422,15 @@ class EventHandler(HandlerDecorator):
             one_at_a_time,
         )
 
+    def __call__(self, method: Handler) -> Handler:
+        reject_deferred(method)
+        return super().__call__(method)
+
     def _expanding(self, method: Handler) -> Handler:
-        return _expanding(method, _accepted(method))
+        return expanding(method, accepted_names(method))
 
     def _mark(self, handler: Handler) -> Handler:
-        setattr(handler, MARK, self.properties)
+        _set_mark(handler, self.properties)
         return handler
 
 
@@ -412,7 +472,8 @@ class MemberHandler:
 
     def __call__(self, method: Handler) -> Handler:
         _check_function(method, 3, "(self, member, change)")
-        setattr(method, MARK, self.properties)
+        reject_deferred(method)
+        _set_mark(method, self.properties)
         return method
 
 

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from roleml.core.role.channels import (
+    ARE_VALUES,
+    EXPANDS,
     MARK,
     ChannelType,
     Event,
     EventHandlerProperties,
     HandlerProperties,
     MemberHandlerProperties,
+    accepted_names,
 )
 from roleml.core.role.elements import Element
 from roleml.core.role.naming import to_standardized_name
+from roleml.core.role.overrides import Method, are_values, expand_override, make_expandable, takes_entries
 from roleml.core.role.types import PluginAttribute
 
 #: The attributes of a role class that list its declarations. The table has attributes of the same names.
@@ -62,6 +67,10 @@ class Declarations:
         self.event_handlers: dict[str, EventHandlerProperties] = {}
         self.member_handlers: dict[str, MemberHandlerProperties] = {}
         self._handlers: dict[str, HandlerDeclaration] = {}
+        #: for each handler: the declared method, followed by its overrides
+        self.methods: dict[str, list[Any]] = {}
+        #: for each override that is expanded like its parent: the handler that runs in its place
+        self._expansions: dict[Method, Method] = {}
         #: the attributes of each kind of plugin
         self._plugins: dict[str, list[str]] = {}
         for owner in reversed(cls.__mro__):  # from the oldest to the nearest, so that the nearest wins
@@ -80,17 +89,15 @@ class Declarations:
 
     def _read(self, owner: type, attribute: str, value: Any) -> None:
         mark = getattr(value, MARK, None) if callable(value) else None
-        if isinstance(mark, HandlerProperties):
+        if isinstance(mark, HandlerProperties | EventHandlerProperties | MemberHandlerProperties):
+            parents = self.methods.get(attribute, [])
             self._forget(attribute)
-            self._add_channel(owner, attribute, mark)
-        elif isinstance(mark, EventHandlerProperties):
-            self._forget(attribute)
-            self.event_handlers[attribute] = mark
-            self._handlers[attribute] = HandlerDeclaration(owner)
-        elif isinstance(mark, MemberHandlerProperties):
-            self._forget(attribute)
-            self.member_handlers[attribute] = mark
-            self._handlers[attribute] = HandlerDeclaration(owner, initial=mark.initial)
+            self._declare(owner, attribute, mark)
+            if parents and value is not parents[0] and getattr(parents[0], MARK) is mark:
+                self.methods[attribute] = parents  # an override with functools.wraps has its parent's mark
+                self._add_override(owner, attribute, value)
+            else:
+                self.methods[attribute] = [value]
         elif isinstance(value, Event):
             self._forget(attribute)
             self.events[value.channel_name] = attribute
@@ -100,10 +107,29 @@ class Declarations:
         elif isinstance(value, PluginAttribute):
             self._forget(attribute)
             self._plugins.setdefault(value.PLUGIN_NAME, []).append(attribute)
-        elif attribute in self._handlers and value is not None:
-            self._inherit(attribute)
         elif value is None:  # Python's own way to remove an inherited method
             self._forget(attribute)
+        elif attribute in self._handlers:  # the promises about the parent's code do not hold for an override
+            parent = self._handlers[attribute]
+            self._handlers[attribute] = HandlerDeclaration(
+                parent.owner, parent.checkpoint, parent.concurrency
+            )
+            self._add_override(owner, attribute, value)
+
+    def _declare(
+        self,
+        owner: type,
+        attribute: str,
+        mark: HandlerProperties | EventHandlerProperties | MemberHandlerProperties,
+    ) -> None:
+        if isinstance(mark, HandlerProperties):
+            self._add_channel(owner, attribute, mark)
+        elif isinstance(mark, EventHandlerProperties):
+            self.event_handlers[attribute] = mark
+            self._handlers[attribute] = HandlerDeclaration(owner)
+        else:
+            self.member_handlers[attribute] = mark
+            self._handlers[attribute] = HandlerDeclaration(owner, initial=mark.initial)
 
     def _add_channel(self, owner: type, attribute: str, mark: HandlerProperties) -> None:
         registry = self.services if mark.type is ChannelType.SERVICE else self.tasks
@@ -118,26 +144,32 @@ class Declarations:
             owner, mark.checkpoint, mark.concurrency, mark.self_contained, parameters=mark.parameters
         )
 
-    def _inherit(self, attribute: str) -> None:
-        """Record an override without a decorator. The promises about its parent's code do not hold for it."""
-        parent = self._handlers[attribute]
-        self._handlers[attribute] = HandlerDeclaration(parent.owner, parent.checkpoint, parent.concurrency)
+    def _add_override(self, owner: type, attribute: str, method: Any) -> None:
+        """Record an override without a decorator, and expand it if it has its parent's parameters."""
+        parents = self.methods[attribute]
+        if hasattr(parents[0], EXPANDS) and takes_entries(method, parents):
+            method = make_expandable(method, _expansions_of)
+            setattr(owner, attribute, method)  # in its own class, where super() finds it
+            setattr(self._cls, ARE_VALUES, are_values)
+            is_event_handler = attribute in self.event_handlers
+            self._expansions[method] = expand_override(method, parents, is_event_handler=is_event_handler)
+            self._handlers[attribute] = self._handlers[attribute]._replace(parameters=accepted_names(method))
+        parents.append(method)
 
     def _forget(self, attribute: str) -> None:
         """Drop older declarations under this attribute, which a newer one replaces."""
         for registry in (self.services, self.tasks, self.events, self.elements):
             for channel_name in [key for key, value in registry.items() if value == attribute]:
                 del registry[channel_name]
-        for by_attribute in (self.event_handlers, self.member_handlers, self._handlers):
+        for by_attribute in (self.event_handlers, self.member_handlers, self._handlers, self.methods):
             by_attribute.pop(attribute, None)
         for names in self._plugins.values():
             if attribute in names:
                 names.remove(attribute)
 
 
-def declare_class(cls: type) -> None:
-    """Check the declarations of a new role class, and give the class its registries."""
-    table = Declarations(cls)
+def publish_registries(cls: type, table: Declarations) -> None:
+    """Give a new role class its registries."""
     for name in REGISTRIES:
         setattr(cls, name, getattr(table, name))
     setattr(cls, _TABLE, None)  # a class decorator, or cloudpickle, may still add to the class
@@ -150,3 +182,8 @@ def declarations_of(cls: type) -> Declarations:
         table = Declarations(cls)
         setattr(cls, _TABLE, table)
     return table
+
+
+def _expansions_of(cls: type) -> Mapping[Method, Method]:
+    """Return the expanded overrides of a class. One that shares a mixin with a role has none."""
+    return declarations_of(cls)._expansions if _TABLE in vars(cls) else {}

@@ -36,10 +36,10 @@ def require_relationship(name: str, message: str = "") -> Callable[[Handler], Ha
 
     def decorate(handler: Handler) -> Handler:
         @functools.wraps(handler)
-        def guarded(self: Any, caller: Any, args: Any, payloads: Any) -> Any:
+        def guarded(self: Any, caller: Any, *given: Any, **keywords: Any) -> Any:
             if not self.ctx.relationships.instance_belongs_to_relationship(caller, name):
                 raise CallerError(text.format(sender=caller, relationship=name, actor=self.profile.name))
-            return handler(self, caller, args, payloads)
+            return handler(self, caller, *given, **keywords)
 
         return guarded  # type: ignore[return-value]  # a handler again, with its marks kept by wraps
 

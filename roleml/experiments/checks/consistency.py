@@ -18,6 +18,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import attribute
 from roleml.core.role.elements import Element, ElementImplementation
+from roleml.core.role.mistakes import warnings_about
 from roleml.experiments.checks.contradictions import find_contradiction
 from roleml.experiments.checks.findings import Code, Findings
 from roleml.experiments.configs import CONDUCTOR
@@ -145,6 +146,8 @@ class Check:
             return RoleView(_role_class_or_none(spec), path)
         cls = builder.role_class
         assert cls is not None
+        for text in warnings_about(cls):  # only notes, since such programs have passed --strict
+            self.add_note(path, text, Code.NO_EFFECT)
         for element, attr in cls.elements.items():
             declaration = getattr(cls, attr)
             impl = builder.impls.get(element)

@@ -1,0 +1,147 @@
+"""Mistakes in a role class that would otherwise be silent.
+
+A declaration that can never work is an error when its class is defined. Anything else may be part of a
+program that works. It is a warning when the role is added to an actor, and a note of `roleml check`.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Iterator
+from itertools import chain
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from roleml.core.advisories import advisory
+from roleml.core.logs import warn_once
+from roleml.core.role.channels import (
+    MARK,
+    REPLACED_MARKS,
+    EventHandlerProperties,
+    HandlerProperties,
+    reject_async,
+    reject_deferred,
+)
+from roleml.core.role.declarations import REGISTRIES, Declarations, declarations_of
+from roleml.shared.interfaces import Runnable
+
+logger = logging.getLogger("roleml.actor")
+
+#: the attributes that `Role.attach` sets on an instance
+_ATTACHED = ("_name", "_base", "_logger")
+#: the attribute of a role class with the names in its body that its registries have replaced
+_REPLACED = "__roleml_replaced_names__"
+
+_warnings_by_class: WeakKeyDictionary[type, list[str]] = WeakKeyDictionary()
+
+
+def check_class(cls: type, table: Declarations) -> None:
+    """Raise TypeError for a declaration that can never work. Call this before the class has its registries.
+
+    Only the class's own methods are checked for `async` and `yield`, since it may wrap those of a mixin.
+    """
+    channels = {*table.methods, *table.events.values()}
+    others = {*table.elements.values(), *chain.from_iterable(table.plugin_attributes.values())}
+    for name in (*REGISTRIES, *_ATTACHED):
+        if name in channels or (name in others and name in REGISTRIES):
+            raise TypeError(_describe_unusable_name(cls, name, is_channel=name in channels))
+    body = vars(cls)
+    for name in table.methods.keys() & body.keys():
+        if name in table.event_handlers or name in table.member_handlers:
+            reject_deferred(body[name])
+        else:
+            reject_async(body[name])
+    if Runnable in cls.__mro__:
+        reject_deferred(body.get("run"))
+    if replaced := _own_uses(cls, REGISTRIES):
+        setattr(cls, _REPLACED, replaced)
+
+
+def _describe_unusable_name(cls: type, name: str, *, is_channel: bool) -> str:
+    text = f"{cls.__qualname__}.{name} cannot work: the name {name!r} is taken by Role; rename the attribute"
+    if is_channel:
+        text += f". A channel can keep its name, as in @rml.Service({name!r}) or rml.Event({name!r})"
+    return text
+
+
+def _own_uses(cls: type, taken: tuple[str, ...]) -> tuple[str, ...]:
+    """Return those of the `taken` names that a class's body uses for something else.
+
+    A body with all of them has RoleML's own. So has the copy of a role that `dataclass(slots=True)` makes.
+    """
+    names = tuple(name for name in taken if name in vars(cls))
+    return () if names == taken else names
+
+
+def check_instance(role: Any, name: str) -> None:
+    """Log the warnings about a role that is about to be added to an actor as `name`.
+
+    Raises:
+        RuntimeError: the role uses `_base` for something else.
+    """
+    cls = type(role)
+    if role._base is not None:
+        if "_name" in vars(role) and "_logger" in vars(role):
+            return  # it has been added before
+        raise RuntimeError(_describe_unusable_name(cls, "_base", is_channel=False))
+    for text in warnings_about(cls):
+        warn_once(logger, text)
+    for attribute in _ATTACHED:
+        value = vars(role).get(attribute, name)
+        if not isinstance(value, str) or value != name:
+            warn_once(logger, _describe_replacement(cls, attribute))
+
+
+def warnings_about(cls: type) -> list[str]:
+    """Return the mistakes of a role class that do not keep it from running."""
+    if cls not in _warnings_by_class:
+        _warnings_by_class[cls] = list(_find_mistakes(cls))
+    return _warnings_by_class[cls]
+
+
+@advisory("the declarations of a role")
+def _find_mistakes(cls: type) -> Iterator[str]:
+    for owner in cls.__mro__:
+        replaced = vars(owner).get(_REPLACED, ())
+        for name in (*replaced, *_own_uses(owner, REGISTRIES), *_own_uses(owner, _ATTACHED)):
+            yield _describe_replacement(owner, name)
+    table = declarations_of(cls)
+    for attribute, methods in table.methods.items():
+        owner = table.of(attribute).owner or cls
+        for mark in getattr(methods[0], REPLACED_MARKS, ()):
+            if mark != getattr(methods[0], MARK) and not _is_declared(cls, mark):
+                yield (
+                    f"{owner.__qualname__}.{attribute} has several decorators, but only the top one counts, "
+                    f"and that for {_describe_mark(mark)} is ignored; write one method for each decorator"
+                )
+        if _is_channel(table, attribute) and inspect.isgeneratorfunction(inspect.unwrap(methods[-1])):
+            yield (
+                f"{cls.__qualname__}.{attribute} is a generator, which cannot be sent to another actor, and "
+                "runs only if a caller iterates over it; return a list instead"
+            )
+
+
+def _is_channel(table: Declarations, attribute: str) -> bool:
+    return attribute in table.services.values() or attribute in table.tasks.values()
+
+
+def _is_declared(cls: type, mark: object) -> bool:
+    """Return True if a method of the class, or of a parent, has this very declaration.
+
+    A method that is made from another one, as by `functools.wraps`, has not lost that one's declaration.
+    """
+    values = (value for owner in cls.__mro__ for value in vars(owner).values() if callable(value))
+    return any(getattr(value, MARK, None) is mark for value in values)
+
+
+def _describe_mark(mark: Any) -> str:
+    if isinstance(mark, HandlerProperties):
+        return f"the {mark.type.value} {mark.channel_name!r}"
+    if isinstance(mark, EventHandlerProperties):
+        return f"the event {mark.channel_name!r} of {mark.relationship!r}"
+    return f"the members of {mark.relationship!r}"
+
+
+def _describe_replacement(cls: type, name: str) -> str:
+    return f"{cls.__qualname__}.{name} is replaced: the name {name!r} is taken by Role; rename the attribute"

@@ -1,0 +1,115 @@
+"""Overrides of expanded handlers that do not repeat the decorator, but have their parent's parameters."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextvars import ContextVar
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from roleml.core.role.channels import ROUND_HINT, accepted_names, expanding
+from roleml.shared.signatures import signature_of
+
+Method = Callable[..., Any]
+
+#: the attribute by which a result of `make_expandable` refers to itself; `functools.wraps` may copy it
+_EXPANDABLE = "__roleml_expandable__"
+
+
+class _RunningOverride(NamedTuple):
+    role: object
+    #: the functions that it overrides, without their wrappers
+    parents: Collection[Method]
+    #: the arguments that it has got
+    values: Sequence[object]
+
+
+_running: ContextVar[_RunningOverride | None] = ContextVar("running_override", default=None)
+
+
+def takes_entries(override: Method, parents: Sequence[Method]) -> bool:
+    """Return True if an override takes the entries of a message, and False if it takes the two dicts.
+
+    `parents` are the methods that it overrides, beginning with the declared one, which is expanded.
+    """
+    signature = _fixed_signature(override, parents)
+    if signature is None:
+        return False
+    try:
+        signature.bind(*[None] * 4)
+    except TypeError:
+        return True  # it cannot take the two dicts
+    first, second = list(signature.parameters.values())[2:4]
+    if second.name == "payloads":
+        return False
+    known = _parameter_names(parents[0])
+    return first.name in known and (second.name in known or second.default is not second.empty)
+
+
+def _fixed_signature(method: Any, parents: Sequence[Method]) -> inspect.Signature | None:
+    """Return the signature behind a method's decorators, or None if the method itself takes `*args`."""
+    while isinstance(method, FunctionType) and method not in parents:
+        signature = signature_of(method, follow_wrapped=False)
+        if all(each.kind is not each.VAR_POSITIONAL for each in signature.parameters.values()):
+            return signature
+        method = getattr(method, "__wrapped__", None)
+    return None
+
+
+def _parameter_names(method: Method) -> set[str]:
+    """Return the names of a handler's parameters after the caller, without `*args` and `**options`."""
+    parameters = list(signature_of(method).parameters.values())[2:]
+    return {each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)}
+
+
+def make_expandable(method: Method, expansions_of: Callable[[type], Mapping[Method, Method]]) -> Method:
+    """Wrap an override, so that each role class can say what runs in its place.
+
+    A mixin's method may override an expanded handler in one class, and an ordinary method in another.
+    """
+    if vars(method).get(_EXPANDABLE) == method:
+        return method
+
+    @functools.wraps(method)
+    def expandable(self: object, /, *given: Any, **keywords: Any) -> Any:
+        return expansions_of(type(self)).get(expandable, method)(self, *given, **keywords)
+
+    setattr(expandable, _EXPANDABLE, expandable)
+    return expandable
+
+
+def expand_override(expandable: Method, parents: Sequence[Method], *, is_event_handler: bool) -> Method:
+    """Return the expanded handler for a result of `make_expandable`."""
+    method = vars(expandable)["__wrapped__"]
+    originals = [inspect.unwrap(parent) for parent in parents]
+
+    @functools.wraps(method)
+    def run_override(self: object, /, *given: Any, **keywords: Any) -> Any:
+        token = _running.set(_RunningOverride(self, originals, (*given, *keywords.values())))
+        try:
+            return method(self, *given, **keywords)
+        finally:
+            _running.reset(token)
+
+    return expanding(run_override, accepted_names(method) if is_event_handler else None)
+
+
+def are_values(role: object, method: Method, first: Mapping[Any, Any], second: Mapping[Any, Any]) -> bool:
+    """Return True if two mappings are the values of two parameters of `method`, and not a message.
+
+    That is so if an override passes them to its parent, as in `super().merge(caller, weights, options)`.
+    """
+    override = _running.get()
+    if override is None or override.role is not role or inspect.unwrap(method) not in override.parents:
+        return False
+    try:
+        signature_of(method).bind(*[None] * 4)
+    except TypeError:
+        return False
+    if any(value is first or value is second for value in override.values):
+        return True
+    keys, accepted = {*first, *second} - {ROUND_HINT}, accepted_names(method)
+    is_message = not keys.isdisjoint(_parameter_names(method)) and (accepted is None or keys <= accepted)
+    return not is_message

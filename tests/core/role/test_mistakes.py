@@ -1,0 +1,236 @@
+"""Mistakes in a role class are errors if they can never work, and warnings otherwise."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import functools
+import json
+import logging
+
+import pytest
+
+from roleml.cli.main import main
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.channels import Event, EventHandler, MemberHandler, Service, Task
+from roleml.core.role.declarations import REGISTRIES
+from roleml.core.role.elements import Element
+from roleml.core.role.mistakes import warnings_about
+from roleml.shared.interfaces import Runnable
+from tests.actors import Actors, Emitter, Probe, wait_until
+from tests.core.role.hierarchies import logged
+
+
+def warnings_in(caplog) -> list[str]:
+    return [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
+
+
+class Monitor(Probe):
+    tasks = ("resize", "label")
+
+    @EventHandler("source", "news", expand=True)
+    @EventHandler("source", "other-news", expand=True)
+    def on_outcome(self, source, job):
+        self.note(source, {"job": job}, {})
+
+
+def test_a_method_with_two_decorators_keeps_its_event_and_gets_one_warning(actors: Actors, caplog) -> None:
+    source, monitor = Emitter(), Monitor()
+    actors.start("A", {"source": source, "monitor": monitor, "second": Monitor()})
+    source.other_news.emit({"job": "ignored"})
+    source.news.emit({"job": "handled"})
+    assert monitor.next_args() == {"job": "handled"}
+    assert [text for text in warnings_in(caplog) if "on_outcome" in text] == [
+        "Monitor.on_outcome has several decorators, but only the top one counts, and that for the event "
+        "'other-news' of 'source' is ignored; write one method for each decorator"
+    ]
+
+
+def test_roleml_check_gives_notes_and_passes_with_strict(tmp_path, capsys, caplog) -> None:
+    roles = {"monitor": f"{__name__}.Monitor", "source": "tests.actors.Emitter"}
+    file = tmp_path / "run.json"
+    file.write_text(json.dumps({"profiles": [{"name": "lab", "roles": roles}]}), encoding="utf-8")
+    assert main(["check", "--strict", str(file)]) == 0
+    notes = [line for line in capsys.readouterr().out.splitlines() if "note:" in line]
+    assert [("Monitor.tasks" in line, "Monitor.on_outcome" in line) for line in notes] == [
+        (True, False),
+        (False, True),
+    ]
+    assert not warnings_in(caplog)
+
+
+def test_each_kind_of_lower_decorator_is_named() -> None:
+    class Stacked(Monitor):
+        @Service
+        @Task
+        @MemberHandler("peer")
+        def ask(self, *given): ...
+
+        @EventHandler("source", "third")
+        @EventHandler("source", "news", expand=True)  # the same as its parent's
+        def on_outcome(self, source, job): ...
+
+    text = " ".join(warnings_about(Stacked))
+    assert all(lost in text for lost in ("the task 'ask'", "the members of 'peer'", "the event 'news'"))
+    assert "other-news" not in text
+
+
+def test_a_method_that_is_made_from_a_handler_has_lost_nothing() -> None:
+    class Parent(Role):
+        @Service(expand=True)
+        def ask(self, caller): ...
+
+    class Child(Parent):
+        question = Task("question", expand=True)(Parent.ask)
+
+        @Service(expand=True, checkpoint=True)
+        @functools.wraps(Parent.ask)
+        def ask(self, caller): ...
+
+    assert warnings_about(Child) == []
+
+
+@pytest.mark.parametrize("name", [*REGISTRIES, "_name", "_base", "_logger"])
+@pytest.mark.parametrize("declare", [Service, Task, EventHandler("peer", "news"), lambda _: Event("news")])
+def test_a_channel_under_a_taken_name_is_rejected(name, declare) -> None:
+    body = {name: declare(lambda self, caller, args, payloads: None)}
+    for bases, own in [((Role,), body), ((type("Mixin", (), body), Role), {})]:
+        with pytest.raises(TypeError, match=f"Queue.{name} cannot work: the name '{name}' is taken by Role"):
+            type("Queue", bases, own)
+
+
+def test_an_element_under_a_taken_name_is_rejected() -> None:
+    with pytest.raises(TypeError, match="the name 'events' is taken"):
+        type("Log", (Role,), {"events": Element(list)})
+
+
+def test_a_channel_may_have_a_taken_name_if_its_method_has_another(actors: Actors, caplog) -> None:
+    class Queue(Probe):
+        @Service("tasks", expand=True)
+        def list_tasks(self, caller):
+            return ["resize"]
+
+    queue = Queue()
+    actors.start("A", {"queue": queue})
+    assert queue.call("queue", "tasks") == ["resize"]
+    assert not warnings_in(caplog)
+
+
+@pytest.mark.parametrize("name", ["tasks", "events", "_name", "_logger"])
+@pytest.mark.parametrize("value", ["mine", property(lambda self: 1, lambda self, value: None)])
+def test_another_attribute_under_a_taken_name_gets_a_warning(name, value) -> None:
+    own, mixin = type("Own", (Role,), {name: value}), type("Own", (), {name: value})
+    for cls in (own, type("Child", (own,), {}), type("Child", (mixin, Role), {})):
+        assert warnings_about(cls) == [
+            f"Own.{name} is replaced: the name '{name}' is taken by Role; rename the attribute"
+        ]
+
+
+@pytest.mark.parametrize("name", ["_name", "_logger"])
+def test_an_instance_attribute_that_the_actor_replaces_gets_a_warning(actors: Actors, caplog, name) -> None:
+    role = Probe()
+    setattr(role, name, "mine")
+    actors.start("A", {"probe": role})
+    assert role.id == RoleInstanceID("A", "probe")
+    assert [text.split()[0] for text in warnings_in(caplog)] == [f"Probe.{name}"]
+
+
+def test_a_role_with_its_own_base_is_told_that_the_name_is_taken(actors: Actors) -> None:
+    role = Probe()
+    role._base = "a model"
+    with pytest.raises(RuntimeError, match="the name '_base' is taken"):
+        actors.make("A", {"probe": role})
+
+
+def test_a_copy_of_a_role_class_gets_no_warning() -> None:
+    @dataclasses.dataclass(slots=True)
+    class Copied(Emitter):
+        size: int = 1
+
+    assert warnings_about(Copied) == []
+
+
+async def coroutine(self, *given): ...
+
+
+def generator(self, *given):
+    yield
+
+
+async def async_generator(self, *given):
+    yield
+
+
+DEFERRED = pytest.mark.parametrize(
+    ("method", "text"),
+    [
+        (coroutine, "coroutine is an async function"),
+        (async_generator, "async_generator is an async function"),
+        (generator, "generator is a generator"),
+    ],
+)
+
+
+@DEFERRED
+def test_run_and_handlers_whose_body_would_never_run_are_rejected(actors: Actors, method, text) -> None:
+    class Supervisor(Monitor):
+        @MemberHandler("peer")
+        def on_peer(self, member, change): ...
+
+    probe = Probe()
+    actors.start("A", {"source": Emitter(), "probe": probe})
+    for mistake in (
+        lambda: type("Poller", (Role, Runnable), {"run": method}),
+        lambda: EventHandler("peer", "news")(method),
+        lambda: EventHandler("peer", "news", expand=True)(method),
+        lambda: MemberHandler("peer")(method),
+        lambda: type("Child", (Supervisor,), {"on_outcome": method}),
+        lambda: type("Child", (Supervisor,), {"on_peer": method}),
+        lambda: probe.subscribe(RoleInstanceID("A", "source"), "news", method),
+    ):
+        with pytest.raises(TypeError, match=text):
+            mistake()
+
+
+def test_an_async_override_of_a_service_is_rejected() -> None:
+    parent = type("Parent", (Role,), {"ask": Service("ask")(lambda self, caller, args, payloads: None)})
+    with pytest.raises(TypeError, match="is an async function"):
+        type("Child", (parent,), {"ask": coroutine})
+
+
+@DEFERRED
+def test_behind_a_decorator_or_in_a_mixin_they_fail_when_called(actors: Actors, caplog, method, text) -> None:
+    body = {"on_news": EventHandler("source", "news")(logged(method))}
+    cls = type("Poller", (type("Mixin", (), {"run": method}), Role, Runnable), body)
+    source = Emitter()
+    actors.start("A", {"source": source, "poller": cls()})
+    source.news.emit()
+    wait_until(lambda: sum(text in str(each.exc_info) for each in caplog.records) == 2)
+
+
+def test_a_role_may_run_the_async_method_of_its_mixin(actors: Actors) -> None:
+    class Mixin:
+        async def run(self):
+            self.note(self.id, {"ran": True}, {})
+
+    class Poller(Mixin, Probe, Runnable):
+        def run(self):
+            asyncio.run(super().run())
+
+    poller = Poller()
+    actors.start("A", {"poller": poller})
+    assert poller.next_args() == {"ran": True}
+
+
+def test_a_generator_still_serves_its_own_actor_with_a_warning(actors: Actors, caplog) -> None:
+    class Reader(Probe):
+        @Service(expand=True)
+        def rows(self, caller):
+            yield from (1, 2)
+
+    reader = Reader()
+    actors.start("A", {"reader": reader})
+    assert list(reader.call("reader", "rows")) == [1, 2]
+    (warning,) = warnings_in(caplog)
+    assert "Reader.rows is a generator" in warning
