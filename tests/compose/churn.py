@@ -24,8 +24,8 @@ from tests.compose.standing import IMAGE, docker, print_steps
 from tests.hub.world import write
 
 ROUNDS = 500
-#: The accuracy that the demo reaches without any disturbance.
-USUAL_ACCURACY = 0.9
+#: An undisturbed demo reaches about 0.96. Its clients' data depend on their random host names.
+USUAL_ACCURACY = 0.93
 DEADLINE_S = 300.0
 SLOW_TRAINER = """
 
@@ -98,7 +98,7 @@ class Demo(contextlib.ExitStack):
         return [each[:12] for each in self.compose("ps", "--quiet", service).split()]
 
     def log(self, service: str) -> str:
-        return self.compose("logs", "--no-log-prefix", service)
+        return docker("logs", self.compose("ps", "--all", "--quiet", service).strip())
 
     def status(self, *options: str) -> tuple[int, str]:
         """Run `roleml status` in the server's container, and return its exit code and output."""
