@@ -16,7 +16,7 @@ roles:
   coordinator:
     class: roleml.library.federated.FLCoordinator
     callers: conductor
-    options: {rounds: 50, clients: 1.0, min_clients: 3}
+    options: {rounds: 50, clients: 1.0, min_clients: 3, at_least: 3}  # any three online clients train
     impl:
       model: !include client.yaml roles.trainer.impl.model
       dataset:
@@ -31,4 +31,4 @@ roles:
   registration:
     class: roleml.library.initiator.ServerInitiator
     callers: client.*
-    options: {relationship_name: client, min_clients: 3}
+    options: {relationship_name: client, min_clients: 3, remove_after_s: 60}  # forget replaced containers

@@ -244,7 +244,7 @@ class EmbeddedTransport(Transport):
                 receiver.presence(self.name, state)
         has_reconnected = state is Presence.READY and not self.is_online
         self.is_online = state is not Presence.DISCONNECTED
-        if has_reconnected and self.subscribed:  # its sources have forgotten it
+        if has_reconnected and (self.subscribed or self.needs_reconnections):  # others have forgotten it
             self._sender.presence(self.name, state)
 
     def is_dormant(self, address: Address) -> bool:

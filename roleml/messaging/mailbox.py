@@ -424,12 +424,34 @@ class Mailbox:
         self._cancel([pending])
         return True
 
-    def _cancel(self, pendings: list[Pending]) -> None:
+    def forget(self, target: Address) -> None:
+        """Give up an endpoint that is gone for good, and its whole actor if that is down.
+
+        Tasks for them are cancelled, and fail as if they could not be delivered.
+        """
+        actor = target[0]
+        is_down = self.is_down(actor)
+
+        def is_orphaned(pending: Pending) -> bool:
+            is_for_them = pending.target == target or (is_down and pending.target[0] == actor)
+            return pending.kind is Kind.TASK and is_for_them
+
+        self._cancel(self._requests.remove_if(is_orphaned), is_callee_gone=True)
+        self._requests.forget(actor)
+        self.stats.forget(actor)
+        self.unwatch(actor)
+
+    def _cancel(self, pendings: list[Pending], *, is_callee_gone: bool = False) -> None:
         """Cancel requests that were removed from the table."""
         for pending in pendings:
-            pending.forsaken = True
-            self._abandon(pending)
-            self._run_later(pending.fail(InvocationCancelledError(f"{pending} was cancelled")))
+            pending.forsaken = not is_callee_gone
+            self._abandon(pending, lost=is_callee_gone)
+            error: MessagingError
+            if is_callee_gone:
+                error = MsgConnectionError(f"{pending} was cancelled, since its role has been removed")
+            else:
+                error = InvocationCancelledError(f"{pending} was cancelled")
+            self._run_later(pending.fail(error))
             if pending.work is not None:
                 pending.work.cancel()
                 for other in self.unanswered:

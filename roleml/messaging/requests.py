@@ -361,6 +361,12 @@ class Requests:
             del self._process_marks[next(iter(self._process_marks))]
         return new
 
+    def forget(self, actor: str) -> None:
+        """Drop the process marks of an actor that is gone for good."""
+        with self._lock:
+            for target in [each for each in self._process_marks if each[0] == actor]:
+                del self._process_marks[target]
+
     def returned(self, request_id: str) -> bool:
         """Record that the request was returned. Return false if it is not in the table."""
         pending = self._pending.get(request_id)

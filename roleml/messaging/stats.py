@@ -54,8 +54,12 @@ class MessageStats:
             for envelope in envelopes:
                 if envelope.kind not in _WITHOUT_LINK and envelope.target[1] != OBSERVER_ROLE:
                     receiver = envelope.target[0]
-                    known = receiver in self._links or len(self._links) < MOST_ACTORS
-                    self._links[receiver if known else ""] += nbytes
+                    if receiver in self._links:
+                        self._links[receiver] += nbytes
+                    elif envelope.kind is not Kind.CANCEL:  # which may follow `forget`
+                        self._links[receiver if len(self._links) < MOST_ACTORS else ""] += nbytes
+                    elif len(self._links) >= MOST_ACTORS:
+                        self._links[""] += nbytes
 
     def add_call(self, source: Address, target: Address, channel: str) -> None:
         """Count a call of a service or task, of this actor or another."""
@@ -64,6 +68,12 @@ class MessageStats:
             if called not in self._calls and len(self._calls) >= MOST_CALLS:
                 called = source[1], ("", ""), ""
             self._calls[called] = self._calls.get(called, 0) + 1
+
+    def forget(self, actor: str) -> None:
+        """Drop the counters of the calls and bytes for an actor. The totals of `sent` stay."""
+        with self._lock:
+            self._links.pop(actor, None)
+            self._calls = {called: count for called, count in self._calls.items() if called[1][0] != actor}
 
     @property
     def calls(self) -> Counter[Called]:

@@ -630,6 +630,9 @@ class BaseActor:
         """Say goodbye to another actor, which then forgets this one. Raises ``HandwaveError``."""
         self._parts.handshakes.handwave(actor_name)
 
+    def _forget_member(self, member: RoleInstanceID) -> None:
+        self._mailbox.forget(member)
+
     def report(self) -> Report:
         """Describe this actor for others. See :meth:`roleml.core.actor.reports.Reports.make`."""
         return self._parts.reports.make()

@@ -64,7 +64,7 @@ class _Follower:
     def __init__(self, name: str, role: Role, events: Events, *, overlaps: bool) -> None:
         self.name = name
         self.started = False
-        declared = type(role).member_handlers.items()
+        declared = role.member_handlers.items()  # an instance may have more than its class
         self.handlers = [_Handler(name, attribute, role, wanted) for attribute, wanted in declared]
         self.subscriptions = auto_subscriptions(name, role, events, overlaps=overlaps)
 
@@ -128,6 +128,8 @@ class Members:
 
     def add_role(self, name: str, role: Role) -> None:
         follower = _Follower(name, role, self._events, overlaps=self._mailbox.transport.connects_processes)
+        if any(handler.wanted.reconnections for handler in follower.handlers):
+            self._mailbox.transport.needs_reconnections = True
         with self._lock:
             self._followers[name] = follower
 
@@ -244,6 +246,7 @@ class Members:
         sources = self._events.record_outage()
         with self._lock:
             actors = list(dict.fromkeys([*self._by_actor, *sources]))
+            self._tell_of_reconnection()
         if not self._mailbox.transport.connects_processes:
             self._back(actors, sources, has_reconnected=True)
             return
@@ -253,6 +256,14 @@ class Members:
                 self._mailbox.when_done(probe, partial(self._check_again, actor, probe))
             else:
                 self._check_again(actor)
+
+    def _tell_of_reconnection(self) -> None:
+        """Report "back" to the handlers with `reconnections`. A lost member is reported when it returns."""
+        for handler in self._handlers():
+            if handler.wanted.reconnections:
+                for member in sorted(handler.members & self._members.keys()):
+                    if self._members[member].in_service:
+                        self._tell(handler, member, "back")
 
     def _check_again(self, actor: str, probe: Pending | None = None) -> None:
         if probe is None or probe.error is None:

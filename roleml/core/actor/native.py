@@ -51,6 +51,7 @@ class _ManagedActor(Protocol):
     ) -> None: ...
     def stop_role(self, name: str) -> None: ...
     def discard_role(self, name: str) -> None: ...
+    def _forget_member(self, member: RoleInstanceID) -> None: ...
 
 
 class NativeRole(Role):
@@ -171,15 +172,23 @@ class NativeRole(Role):
         op: str,
         instances: Iterable[tuple[str, str] | str],
     ) -> None:
-        """Add or remove members. Each is written as `actor/role`, or as a pair of these names."""
+        """Add or remove members. Each is written as `actor/role`, or as a pair of these names.
+
+        The `op` "forget" removes members that are gone for good. It also cancels this actor's tasks for them,
+        and drops the counters of its calls to their actors.
+        """
         is_single = isinstance(instances, str | RoleInstanceID) or not isinstance(instances, Iterable)
         members = [_as_member(instances)] if is_single else list(map(_as_member, instances))
         if op == "add":
             self._deployed.add_members(caller, relationship_name, members)
         elif op == "remove":
             self.ctx.relationships.remove_from_relationship(relationship_name, *members)
+        elif op == "forget":
+            self._deployed.remove_members(relationship_name, members)
+            for member in members:
+                self._actor._forget_member(member)
         else:
-            raise CallerError(f"op must be 'add' or 'remove', not {op!r}")
+            raise CallerError(f"op must be 'add', 'remove' or 'forget', not {op!r}")
 
     @_managers_only
     @Service(expand=True)

@@ -84,6 +84,7 @@ class MemberHandlerProperties:
     relationship: str
     changes: frozenset[MemberChange]
     initial: bool = True
+    reconnections: bool = False
 
 
 @dataclass(frozen=True)
@@ -456,9 +457,13 @@ class MemberHandler:
         changes: the changes to handle, such as ``"lost", "back"``; all of them by default.
         initial: with False, ``"joined"`` may be left out for members that are in service when this role
             starts. That saves time with very many members.
+        reconnections: with True, ``"back"`` is also reported for each member in service whenever this actor
+            has reconnected to its broker. The members may have counted this actor as lost meanwhile.
     """
 
-    def __init__(self, relationship: str, *changes: MemberChange, initial: bool = True) -> None:
+    def __init__(
+        self, relationship: str, *changes: MemberChange, initial: bool = True, reconnections: bool = False
+    ) -> None:
         if not isinstance(relationship, str):
             raise TypeError("MemberHandler needs the name of a relationship: @MemberHandler('trainer')")
         known = get_args(MemberChange)
@@ -468,7 +473,9 @@ class MemberHandler:
                     f"unknown change {change!r} of a member{did_you_mean(str(change), known)}; "
                     f"it is one of {', '.join(known)}"
                 )
-        self.properties = MemberHandlerProperties(relationship, frozenset(changes or known), initial)
+        self.properties = MemberHandlerProperties(
+            relationship, frozenset(changes or known), initial, reconnections
+        )
 
     def __call__(self, method: Handler) -> Handler:
         _check_function(method, 3, "(self, member, change)")

@@ -323,19 +323,31 @@ class TableServer(Role):
                 rotation.wait()
             self.__groups = _equal_groups(rotation.gather(rotation.sizes.sample, at_least), smallest_group)
 
+    def __forget_former_clients(self) -> None:
+        """Drop all that is known of the clients that were removed."""
+        if self.clients.has_former_clients():
+            self.clients.forget_former_clients()
+            known = self.clients.all()
+            self._lost &= known
+            for client in self._failures.keys() - known:
+                del self._failures[client]
+
     def _available(self) -> list[RoleInstanceID]:
         """Return the clients to ask. Wait while too many are offline, and raise if too many have failed."""
         deadline = Deadline()
         while True:
+            self.__forget_former_clients()
             arrivals, known, needed = self.clients.arrivals, self.clients.all(), self._needed()
             away = set() if self.waits else self.clients.away() & known
             failed = {client for client in known - away if self._failures[client] >= ATTEMPTS}
             if len(members := known - away - failed) >= needed and not (away and self.__waits_for_all):
                 return sorted(members)
-            if len(known - (broken := failed - self._lost)) < needed:
+            broken = failed - self._lost
+            removed = self.clients.removals()  # they count as offline, since others may replace them
+            if len(known - broken) + removed < needed:
                 why = f"; {min(broken)} failed: {self._why(min(broken))}" if broken else ""
                 raise RuntimeError(f"{self.id} needs {needed} clients and has {len(known - broken)}{why}")
-            if len(known - failed) < needed:
+            if failed - broken and len(known - failed) < needed:
                 self._failures.subtract(failed - broken)  # one more attempt for each
                 self.clients.wait(arrivals, RETRY_S)
                 continue

@@ -169,6 +169,13 @@ class BufferedServer(Coordinator):
             merged += total.count
         self.surplus = max(0, merged - wanted)
 
+    def _forget_former_clients(self) -> None:
+        super()._forget_former_clients()
+        former = self.turns.without_turn(self._versions.keys() - self.pool.all())
+        for client in former:
+            del self._versions[client]
+        self.turns.forget_former_clients()
+
     def _fill_buffer(self, this: Round, size: int, concurrency: int, draws: random.Random) -> PartialSum:
         """Keep `concurrency` clients training until `size` updates have arrived, or nobody else can train."""
         total = self.aggregation.begin(self.model(), this.number)

@@ -392,7 +392,7 @@ class Coordinator(BaseCoordinator):
 
     def __attempt_round(self, number: int, rounds: int) -> Round:
         """Call `train_round` once, and return its record."""
-        known = len(self.pool.all())
+        known = self._round_runner.planned_members()
         cohort = Cohort(self, known, known, at_least=1, rounds=rounds)
         this = self.aggregation.new_round(self.model().get_params(), number, cohort, known)
         self.__errors = []

@@ -165,6 +165,14 @@ class Turns:
         self._calls.cancel()
         self._began_s.clear()
 
+    def forget_former_clients(self) -> None:
+        """Drop all that is known of removed clients, except for turns that count against their privacy."""
+        members = self._pool.all()
+        self._offline &= members
+        if not self._limited:
+            for client in self.taken.keys() - members:
+                del self.taken[client]
+
     def _on_presence(self, client: RoleInstanceID) -> None:
         """Note that a client has gone or come. If it is back, end the wait, so that it can get a turn."""
         self._changed.append(client)

@@ -50,6 +50,12 @@ class ClientVersions:
             completed[client] = Message(args, {**payloads, "update": update})
         return completed
 
+    def keep_only(self, clients: frozenset[RoleInstanceID]) -> None:
+        """Forget all other clients. If one of them returns, it is asked again."""
+        self._current &= clients
+        self._earlier &= clients
+        self._without_train2 &= clients
+
     def _classify_new(self, clients: Collection[RoleInstanceID]) -> None:
         """Ask the clients that are not known yet whether they have the task `train2`, and remember it."""
         known = (self._current, self._earlier, self._without_train2)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Literal
 
@@ -61,6 +62,8 @@ class FLCoordinator(CompressingCoordinator):
     """
 
     __is_initialised = False
+    #: the number or share of the clients that the current round wants
+    __scheduled_clients: Any = None
 
     def __init__(
         self,
@@ -197,7 +200,7 @@ class FLCoordinator(CompressingCoordinator):
         completed rounds as the step.
 
         Raises:
-            CallerError: another run is active, or there are not enough clients.
+            CallerError: another run is active, or there have never been enough clients.
             HandlerError: too many clients failed, or `metric` is not reported.
         """
         rounds = self._rounds_to_run(num_rounds)
@@ -240,6 +243,7 @@ class FLCoordinator(CompressingCoordinator):
 
         def run_round(this: Round) -> Round:
             self._round_runner.deadline = self.deadline  # a subclass may replace it
+            self.__scheduled_clients = clients(this.number)
             self._round_runner.begin_round(this.number, self._round_key(this.number), waits=self._waits)
             self._round(this)
             return this
@@ -259,6 +263,7 @@ class FLCoordinator(CompressingCoordinator):
         else:
             self.__roles.versions.timeout_s = FIRST_CONTACT_S
         with runner.new_quorum(total, self.late_weight).waiting() as quorum:
+            quorum.replan = partial(self.__replan, this)
             select = partial(runner.select, self.__roles.select, quorum)
             cohort = select()
             # The older protocol waits for all clients, so other rounds need not wait for a first contact.
@@ -275,6 +280,8 @@ class FLCoordinator(CompressingCoordinator):
         known = self._merging.expect(self._clients.all(), self.__unavailable_clients())
         if runner.rotation is not None:
             known = this.cohort.known
+        elif self._clients.removals():  # perhaps of clients that have answered
+            known = max(known, len(this.answers))
         self.model().set_params(total.next_model(known))
 
     def __can_share_params(self) -> bool:
@@ -309,8 +316,9 @@ class FLCoordinator(CompressingCoordinator):
             clients(number), known, busy, by_default=clients is self.clients
         )
         try:
-            cohort, enough = self.plan(wanted, known, rounds)
-            reason = self.updates.end(cohort)
+            cohort, enough, reason = self.__plan_despite_removals(
+                wanted, known, rounds, is_preselected=selected is not None
+            )
         except ValueError as error:
             raise CallerError(f"round {number + 1} cannot begin: {error}") from error
         params = self.model().get_params()
@@ -319,6 +327,41 @@ class FLCoordinator(CompressingCoordinator):
         this = self._merging.new_round(params, number, cohort, enough)
         this.selected = selected
         return this, reason
+
+    def __plan_despite_removals(
+        self, wanted: Any, known: int, rounds: int, *, is_preselected: bool = False
+    ) -> tuple[Cohort, int, str | None]:
+        """Return the result of `plan`, and the reason if a step for updates ends the run.
+
+        If removals have left too few clients for the options, the fewest removed ones that suffice count as
+        offline. The round then waits for new clients, if it needs them.
+
+        Raises:
+            ValueError: the options would not work with the removed clients either.
+        """
+        removals = self._clients.removals() if self._round_runner.rotation is None else 0
+        first_error = None
+        for missing in range(1 if removals and not known else 0, removals + 1):
+            try:
+                size = wanted
+                if is_preselected and missing:  # the cohort's size then follows the number of clients
+                    size = max(wanted, min(wanted, known) + missing)
+                cohort, enough = self.plan(size, known + missing, rounds)
+                return cohort, enough, self.updates.end(cohort)
+            except ValueError as error:
+                first_error = first_error or error
+        assert first_error is not None
+        raise first_error
+
+    def __replan(self, this: Round) -> None:
+        """Lower the `at_least` of a round whose cohort is a share, if clients have been removed during it."""
+        known = len(self._clients.all())
+        if isinstance(self.__scheduled_clients, float) and known < this.cohort.known:
+            with suppress(ValueError):  # a selector has chosen a cohort that the options alone do not allow
+                cohort, _, _ = self.__plan_despite_removals(
+                    self.__scheduled_clients, known, this.cohort.rounds
+                )
+                this.lower_at_least(cohort.at_least)
 
     def plan(self, clients: Any, known: int, rounds: int) -> tuple[Cohort, int]:
         """Return the cohort and the quorum for selecting `clients`, a number or share, of `known` ones.
@@ -334,6 +377,10 @@ class FLCoordinator(CompressingCoordinator):
             name = "enough" if enough < wanted else "clients"
             raise option_error(name, f"allows {enough} in a round, and 'secure-sum' needs {at_least} clients")
         return Cohort(self, known, wanted, at_least, rounds, clients if poisson else None), enough
+
+    def _forget_former_clients(self) -> None:
+        super()._forget_former_clients()
+        self.__roles.versions.keep_only(self._clients.all())
 
     def _before_rounds(self) -> None:
         self.__roles.ask()

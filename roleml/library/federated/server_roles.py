@@ -12,6 +12,7 @@ from roleml.core.role.types import Message
 from roleml.library.algorithms import Algorithm
 from roleml.library.federated.client_versions import ClientVersions
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.selection import select_among_members
 from roleml.library.trainers.current_client import round_hint
 from roleml.shared.shares import share_of
 
@@ -142,7 +143,9 @@ class ServerRoles:
             exact = count
         else:
             exact = None
-        clients = self.select({"ratio": ratio, "count": exact, "without": sorted(without)})
+        role: Any = self.role
+        options = {"ratio": ratio, "count": exact, "without": sorted(without)}
+        clients = select_among_members(self.select, options, role._clients)
         others_missing = len(clients) == known - len(without) < (count or 1)
         return clients, int(count or 1) if others_missing else len(clients)
 

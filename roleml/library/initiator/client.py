@@ -15,8 +15,9 @@ from roleml.shared.interfaces import Runnable
 class ClientInitiator(Role, Runnable):
     """A role that registers a role instance of this actor at the server, as soon as both actors run.
 
-    A server that is restarted has no registrations, so this role registers again. Deploy it as the last role
-    of the client: the server may call the registered role from then on.
+    It registers again if the server restarts, and after each reconnection of its own actor, which the server
+    may have removed meanwhile. Deploy it as the last role of the client: the server may call the registered
+    role from then on.
     """
 
     #: the relationship that contains the server's initiator
@@ -26,7 +27,9 @@ class ClientInitiator(Role, Runnable):
         """Follow the relationship that the subclass names."""
         super().__init_subclass__(**options)
         changes = cls.member_handlers["on_server"].changes
-        cls.member_handlers["on_server"] = MemberHandlerProperties(cls.RELATIONSHIP_NAME, changes)
+        cls.member_handlers["on_server"] = MemberHandlerProperties(
+            cls.RELATIONSHIP_NAME, changes, reconnections=True
+        )
 
     def __init__(self, rep_instance_name: str = "trainer") -> None:
         """``rep_instance_name`` is the role that represents this client."""
@@ -41,7 +44,7 @@ class ClientInitiator(Role, Runnable):
     def stop(self) -> None:
         self._registered.set()
 
-    @MemberHandler(RELATIONSHIP_NAME, "joined", "back")
+    @MemberHandler(RELATIONSHIP_NAME, "joined", "back", reconnections=True)
     def on_server(self, server: RoleInstanceID, _: MemberChange) -> None:
         """Register. If the server is not in service, this is called again when it is."""
         try:

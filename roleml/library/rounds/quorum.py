@@ -51,6 +51,8 @@ class Quorum:
         self.reached = False
         #: True if further clients can always be found, so that no round ends below `at_least`
         self.has_reserves = False
+        #: adapts the round's `at_least` to the clients that remain after a removal
+        self.replan: Callable[[], None] = lambda: None
 
     @contextmanager
     def waiting(self) -> Iterator[Quorum]:

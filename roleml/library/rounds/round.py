@@ -6,7 +6,7 @@ import copy
 import math
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -148,6 +148,11 @@ class Round:
         if client in source.failed:
             self.failed[client] = source.failed[client]
             self.first_error = self.first_error or source.first_error
+
+    def lower_at_least(self, at_least: int) -> None:
+        """Let the round end with so many answers, unless it needs fewer already."""
+        if at_least < self.cohort.at_least:
+            self.cohort = replace(self.cohort, at_least=at_least)
 
     def failure(self, known: int) -> RuntimeError:
         """Return the error of a round in which too many of the `known` clients have failed."""

@@ -304,12 +304,20 @@ class RoundRunner:
 
     def _replace_from_pool(self, sums: GroupedSums, quorum: Quorum) -> Selections:
         """Yield the cohort, and then replacements from all clients. If none is available, wait for one."""
-        members = self._pool.all()
         sums.round.selected = self.cohort()
 
         def selector(args: Mapping[str, Any]) -> list[RoleInstanceID]:
-            return draw_up_to(args["count"], sorted(members.difference(args["without"])), self._draws)
+            candidates = sorted(self._pool.all().difference(args["without"]))
+            clients = draw_up_to(args["count"], candidates, self._draws)
+            sums.admit(clients)
+            return clients
 
+        def replan() -> None:
+            at_least = self._sizes().at_least
+            for total in (sums, *sums.sums):
+                total.round.lower_at_least(at_least)
+
+        quorum.replan = replan
         while True:
             yield self.select(selector, quorum)
 
@@ -361,8 +369,21 @@ class RoundRunner:
     def _sizes(self) -> Sizes:
         """Return the cohort size and the quorum of a whole round, if enough clients are available."""
         fewest = self._fewest_updates()
-        size = self.participation.cohort_size(len(self._pool.all()), fewest)
+        size = self.participation.cohort_size(self.planned_members(), fewest)
+        at_least = self.participation.at_least
+        if isinstance(at_least, int) and size < at_least:  # a share of fewer members must not undercut it
+            before = self.participation.cohort_size(len(self._pool.all()) + self._pool.removals(), fewest)
+            size = max(size, min(at_least, before))
         return Sizes(size, *self.participation.quorum_sizes(size, fewest))
+
+    def planned_members(self) -> int:
+        """Return the number of members. Removed ones count as offline, as far as a round needs them."""
+        members = len(self._pool.all())
+        at_least = self.participation.at_least
+        needed = max(self._fewest_updates(), at_least if isinstance(at_least, int) else 1)
+        if members >= needed or self.rotation is not None:
+            return members
+        return min(needed, members + self._pool.removals())
 
     def _sizes_among(self, called: Collection[RoleInstanceID], this: Round) -> Sizes:
         """Return the size and the quorum of a call of some clients, which may be a part of the cohort.

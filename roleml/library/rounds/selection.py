@@ -8,7 +8,9 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.role.exceptions import RoleInteractionError
 from roleml.library.rounds.clients.absences import Absences
+from roleml.library.rounds.clients.presence import Clients
 from roleml.library.rounds.clients.rotation import NO_SAMPLES, Rotation
 from roleml.library.rounds.quorum import Quorum
 from roleml.library.rounds.round import Round
@@ -36,6 +38,12 @@ def select_from_pool(
     while True:
         arrivals = pool.arrivals
         quorum.late.add_to(quorum.total)
+        has_shrunk = pool.removals() > 0
+        if has_shrunk:
+            at_least = this.cohort.at_least
+            quorum.replan()
+            if this.cohort.at_least <= len(this.answers) < at_least:
+                return []
         done = {*this.answers, *this.empty, *this.failed}
         without = {*done, *quorum.answers.missing, *quorum.late.open.missing}
         if not waits:
@@ -48,19 +56,24 @@ def select_from_pool(
             options["count"] = int(this.cohort.wanted) - len(this.answers)
         else:
             options["probability"] = probability
-        selected = this.selected or selector(options)
+        selected = this.selected or select_among_members(selector, options, pool)
         this.selected = None
         clients = [client for client in selected if client not in without]
+        if has_shrunk:  # a selector may have its own list of clients
+            clients = [client for client in clients if client in pool.all() or not pool.is_away(client)]
         nobody_drawn = probability is not None and without < pool.all()
         if clients or quorum.answers.missing or nobody_drawn:
             this.waited_s += deadline.waited_s
             return clients
         if selected and done.issuperset(selected):
             return []  # the selector insists on these
-        if done >= pool.all() | set(selected):
+        is_deserted = has_shrunk and not (done or pool.all())  # Poisson sampling would go on without anybody
+        if done >= pool.all() | set(selected) and not is_deserted:
             if len(this.answers) + len(this.empty) >= this.cohort.at_least:
                 return []  # the others have no samples
-            raise this.failure(len(pool.all())) from this.first_error
+            lacks_removed_clients = has_shrunk and len(done) < this.cohort.known
+            if not lacks_removed_clients:
+                raise this.failure(len(pool.all())) from this.first_error
         deadline.report(logger, "round %d is waiting for clients to return", this.shown)
         needs_arrival = not (waits or quorum.late.open.missing) and pool.all() - done <= pool.away()
         if needs_arrival:
@@ -68,6 +81,25 @@ def select_from_pool(
             absences.wait(this.shown, arrivals, this.waited_s + deadline.waited_s)
         else:
             pool.wait(arrivals)
+
+
+def select_among_members(
+    selector: Selector, options: Mapping[str, Any], pool: Clients
+) -> list[RoleInstanceID]:
+    """Call a selector. After a removal, ask it for no more clients than there are, since it may refuse."""
+    while True:
+        members = pool.all()
+        possible = dict(options)
+        if pool.removals():
+            if not members:
+                return []
+            if options.get("count"):
+                possible["count"] = min(options["count"], len(members))
+        try:
+            return selector(possible)
+        except RoleInteractionError:
+            if pool.all() >= members:  # otherwise, a client was removed during the call
+                raise
 
 
 def select_from_fleet(rotation: Rotation, quorum: Quorum, absences: Absences) -> list[RoleInstanceID]:

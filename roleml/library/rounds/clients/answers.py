@@ -176,6 +176,10 @@ class Answers:
         """Stop waiting for a client, and cancel its task. May be called from any thread."""
         self.record(client, "left")
 
+    def give_up(self, client: RoleInstanceID) -> None:
+        """Work like `lose`, even with `waits`, since the client is offline and no longer a member."""
+        self._enqueue(client, "left")
+
     def until(self, deadline: Deadline, needed: int | None = None) -> Iterator[Answer]:
         """Yield answers as they arrive, until all are there or the deadline has passed.
 
@@ -266,6 +270,7 @@ class Answers:
     def _mark_lost(self, client: RoleInstanceID, at_s: float) -> Answer:
         """Stop waiting for a client, but leave its task open. Return an answer that says it is lost."""
         self._return_by_s.pop(client, None)
+        self._lost.pop(client, None)
         call = self._absent[client] = self._calls.pop(client)
         error = HandlerError(f"{client} was lost")
         return Answer(client, call.message, None, error, True, at_s - call.since_s)

@@ -31,6 +31,10 @@ class Pings:
         self._ping([client for client in clients if client.actor_name in self._silent], IDLE_TIMEOUT_S)
         return [client for client in clients if client.actor_name not in self._silent]
 
+    def keep_only(self, clients: Collection[RoleInstanceID]) -> None:
+        """Forget the missed pings of all other clients."""
+        self._silent &= {client.actor_name for client in clients}
+
     def answers(self, calls: Answers) -> Iterator[Answer]:
         """Yield the answers of all calls. Once one has succeeded, a client that misses a ping is lost."""
         wait = Deadline()

@@ -99,6 +99,7 @@ class ClientPool(Clients):
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Report that a client has joined, is lost, is back or has left, so that no call waits in vain."""
         with self._open_lock:
+            is_gone = change == "left" and client in self._away
             super().record(client, change)
             if change == "left":
                 self._back_by_s.pop(client, None)
@@ -106,7 +107,10 @@ class ClientPool(Clients):
                 self._back_by_s[client] = time.monotonic() + RETURN_S if change == "lost" else math.inf
             waiting = list(self._open)
         for answers in waiting:
-            answers.record(client, change)
+            if is_gone:
+                answers.give_up(client)
+            else:
+                answers.record(client, change)
         for listener in self._listeners:
             listener(client)
 
@@ -114,6 +118,7 @@ class ClientPool(Clients):
         """Drop all that is known of the clients that have left, such as the models that they have kept."""
         super().forget_former_clients()
         self._kept_models.keep_only(self.all())
+        self._pings.keep_only(self.all())
 
     def ask(
         self,
@@ -219,7 +224,9 @@ class _PoolAnswers(Answers):
 
     def _record_offline(self, client: RoleInstanceID) -> None:
         """Give up a client that was called while offline, unless it may still return."""
-        if self._expected_back_s(client) > time.monotonic():
+        if self._pool.is_away(client) and client not in self._pool.all():
+            self.give_up(client)
+        elif self._expected_back_s(client) > time.monotonic():
             self.record(client, "lost")
         else:
             self.lose(client)

@@ -36,6 +36,12 @@ class Clients:
         self._away: set[RoleInstanceID] = set()
         self._joined_s = -math.inf
         self._departures = 0
+        #: the clients when `removals` last looked, and the number that it has found missing so far
+        self._last_seen: frozenset[RoleInstanceID] = frozenset()
+        self._seen_removals = 0
+        #: the number of the forgotten clients, and the names of their roles, such as "trainer"
+        self._forgotten = 0
+        self._former_roles: set[str] = set()
         #: the task whose cancellation ends a wait
         self._waiter: Cancellation | None = None
         #: the number of times that a client joined or came back
@@ -51,8 +57,8 @@ class Clients:
             return set(self._away)
 
     def is_away(self, client: RoleInstanceID) -> bool:
-        """Return True if the client's actor is offline, or not started yet."""
-        return client in self._away
+        """Return True if the client's actor is offline, or not started yet, or if it is no longer a member."""
+        return client in self._away or (client[1] in self._former_roles and client not in self.all())
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Mark a client as online or offline, given the change that a member handler has got."""
@@ -69,10 +75,30 @@ class Clients:
                 self._joined_s = time.monotonic()
             self._lock.notify_all()
 
+    def removals(self) -> int:
+        """Return an upper bound for the number of clients that were removed. It is 0 if there are none.
+
+        A member handler learns of a removal late, so this also compares the members with those of last time.
+        """
+        clients = self.all()
+        with self._lock:
+            if clients is not self._last_seen:
+                self._seen_removals += len(self._last_seen - clients)
+                self._last_seen = clients
+            return max(self._seen_removals, self._forgotten + len(self._away - clients))
+
+    def has_former_clients(self) -> bool:
+        """Return True if clients have left since the last `forget_former_clients`."""
+        return not self.away() <= self.all()
+
     def forget_former_clients(self) -> None:
         """Drop all that is known of the clients that have left. Without this, they stay among `away`."""
+        self.removals()  # so that it lets go of their names
         with self._lock:
-            self._away &= self.all()
+            former = self._away - self.all()
+            self._former_roles.update(client[1] for client in former)
+            self._forgotten += len(former)
+            self._away -= former
 
     def wait(self, arrivals: int, timeout_s: float = LOOK_EVERY_S) -> None:
         """Wait until the counter `self.arrivals` exceeds `arrivals`, but at most `timeout_s`.

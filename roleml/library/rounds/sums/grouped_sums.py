@@ -49,6 +49,11 @@ class GroupedSums:
                 candidates += [client for client in remaining if client not in record.answers]
         return candidates
 
+    def admit(self, clients: Collection[RoleInstanceID]) -> None:
+        """Let clients that have joined during the round train the model of its only group."""
+        (total,) = self.sums
+        self._sum_of.update(dict.fromkeys(clients, total))
+
     def requests(self, options: Mapping[RoleInstanceID, Mapping[str, Any]]) -> Messages:
         """Return each client's request to train its group's model, given its training options."""
         self.round.asked.update(options)

@@ -65,6 +65,11 @@ class ServerStep:
             self._named.add(client)
             self.role.logger.warning("%s has no training samples, so it does not take part", client)
 
+    def keep_only(self, clients: frozenset[RoleInstanceID]) -> None:
+        """Forget which of all other clients have had no samples."""
+        self.empty &= clients
+        self._named &= clients
+
     def next_model(self, this: Round, known: int, aggregator: Aggregator) -> Any:
         """Return the parameters of the server's model after a round. `known` is the number of all clients."""
         if isinstance(aggregator, LocalAggregator) and aggregator.merger is not None:

@@ -1,0 +1,427 @@
+"""Runs whose clients come and go, at a server that removes those that stay offline."""
+
+from __future__ import annotations
+
+import gc
+import itertools
+import queue
+import random
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import yaml
+
+import roleml.essentials as rml
+from roleml.core.actor.actor import mailbox_of
+from roleml.core.role.elements import ElementImplementation
+from roleml.library.architectures.coordinator import Coordinator
+from roleml.library.data.generic.templates import SimpleDataset
+from roleml.library.federated.aggregator import CollectiveAggregator
+from roleml.library.federated.configurator import ClientConfigurator
+from roleml.library.federated.coordinator import FLCoordinator
+from roleml.library.federated.selector import ClientSelector
+from roleml.library.initiator.client import ClientInitiator
+from roleml.library.initiator.server import ServerInitiator
+from roleml.library.mergers.numpy import ArrayDictAverager
+from roleml.library.rounds.round import Round
+from roleml.messaging.cancellation import current_cancellation
+from roleml.messaging.transport import Presence
+from tests.actors import DEADLINE_S, Actors, Probe, at, wait_until
+from tests.library.federated.test_rounds import Client, Vector, fail
+
+SOON_S = 0.01
+NEVER_S = 1e6
+DEMO = Path(__file__).parents[3] / "examples" / "compose"
+
+
+class Averaging(Coordinator):
+    """An architecture of one's own, with the rounds of a plain server."""
+
+    def train_round(self, this: Round) -> None:
+        (params,) = self.train_groups(this, [(self.model().get_params(), self._round_runner.cohort())])
+        self.model().set_params(params)
+
+
+class Fleet:
+    """A server with a coordinator and a `ServerInitiator`, and clients that register there."""
+
+    def __init__(
+        self,
+        actors: Actors,
+        coordinator: rml.Role,
+        remove_after_s: float | None = SOON_S,
+        selector: rml.Role | None = None,
+    ) -> None:
+        self.actors = actors
+        self.clients: dict[str, Any] = {}
+        self.coordinator = coordinator
+        self.probe = Probe()
+        roles = {
+            "client-selector": selector or ClientSelector(),
+            "configurator": ClientConfigurator(),
+            "aggregator": CollectiveAggregator(),
+            "coordinator": coordinator,
+            "probe": self.probe,
+            "registration": ServerInitiator(3, relationship_name="client", remove_after_s=remove_after_s),
+        }
+        managers = {"manager": ["server/registration", "server/probe"]}
+        self.server = actors.make("server", roles, relationships=managers)
+        self.server.implement_element("aggregator", "merger", ElementImplementation(cls=ArrayDictAverager))
+        self.server.implement_element("coordinator", "model", ElementImplementation(impl=Vector()))
+        self.server.implement_element(
+            "coordinator", "dataset", ElementImplementation(impl=SimpleDataset([1]))
+        )
+        self.server.start()
+        self.probe.subscribe(at("server/coordinator"), "round-completed", self.probe.note)
+
+    def members(self) -> set[str]:
+        return {member.actor_name for member in self.server.ctx.members("client")}
+
+    def join(self, *names: str, answer: Any = None) -> None:
+        for name in names:
+            roles = {"trainer": Client(answer), "registration": ClientInitiator()}
+            server = {"server": ["server/registration"]}
+            self.clients[name] = self.actors.start(name, roles, relationships=server)
+        wait_until(lambda: self.members().issuperset(names))
+        wait_until(lambda: not self.unconfirmed().intersection(names))
+
+    def unconfirmed(self) -> set[str]:
+        return {member.actor_name for member in self.server.unconfirmed("coordinator", "client")}
+
+    def stop(self, *names: str) -> None:
+        """Stop clients, and wait until the coordinator no longer counts on them."""
+        for name in names:
+            self.clients.pop(name).stop()
+        pool = self.coordinator._clients  # type: ignore[attr-defined]
+        wait_until(lambda: {each.actor_name for each in pool.online()}.isdisjoint(names))
+
+    def remove(self, *names: str) -> None:
+        """Remove clients as the `ServerInitiator` does, at a moment that the test chooses."""
+        instances = [f"{name}/trainer" for name in names]
+        change = {"relationship_name": "client", "op": "forget", "instances": instances}
+        self.probe.call("/", "update-relationship", args=change)
+
+    def begin(self) -> rml.TaskInvocation:
+        return self.probe.call_task("coordinator", "run")
+
+    def wait_for_answers_of(self, *names: str) -> None:
+        wait_until(lambda: all(self.clients[name].report()["roles"]["trainer"]["handled"] for name in names))
+
+    def next_answerers(self) -> list[str]:
+        return [client.actor_name for client in self.probe.next_args()["answered"]]
+
+
+@pytest.fixture
+def actors(monkeypatch: pytest.MonkeyPatch) -> Iterator[Actors]:
+    monkeypatch.setattr("roleml.library.rounds.clients.presence.START_S", 0)
+    actors = Actors()
+    yield actors
+    actors.stop()
+
+
+def server(rounds: int = 1, **options: Any) -> FLCoordinator:
+    return FLCoordinator(**{"rounds": rounds, "clients": 1.0, "min_clients": 0, **options})
+
+
+def own_architecture(rounds: int = 1, **options: Any) -> Coordinator:
+    return Averaging(rounds=rounds, **options)
+
+
+both_coordinators = pytest.mark.parametrize("coordinator", [server, own_architecture])
+
+
+# the option
+
+
+def test_only_a_client_that_stays_offline_is_removed(actors: Actors) -> None:
+    fleet = Fleet(actors, server())
+    fleet.join("a", "b")
+    fleet.stop("a")
+    wait_until(lambda: fleet.members() == {"b"})
+
+
+@pytest.mark.parametrize("remove_after_s", [None, NEVER_S])
+def test_an_offline_client_stays_without_the_option_or_before_its_time(
+    actors: Actors, remove_after_s: float | None
+) -> None:
+    fleet = Fleet(actors, server(at_least=1), remove_after_s)
+    fleet.join("a", "b")
+    fleet.stop("a")
+    fleet.begin().result(DEADLINE_S)
+    assert fleet.members() == {"a", "b"}
+
+
+def test_a_client_that_returns_in_time_is_not_removed(
+    actors: Actors, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    timers: queue.SimpleQueue[Any] = queue.SimpleQueue()
+
+    class Clock:
+        def after(self, delay_s: float, job: Any) -> Any:
+            timers.put((delay_s, job))
+            return lambda: None  # as if the job had already begun
+
+    monkeypatch.setattr("roleml.library.initiator.server.shared_clock", Clock)
+    fleet = Fleet(actors, server(), 7)
+    fleet.join("a")
+    fleet.stop("a")
+    delay_s, first_timer = timers.get(timeout=DEADLINE_S)
+    fleet.join("a")
+    first_timer()
+    assert (delay_s, fleet.members()) == (7, {"a"})
+    fleet.stop("a")
+    first_timer()  # nor does it shorten the next outage
+    assert fleet.members() == {"a"}
+
+
+@pytest.mark.parametrize("value", [0, -1, float("nan"), float("inf"), "60", True])
+def test_the_time_must_be_a_positive_number(value: Any) -> None:
+    with pytest.raises(ValueError, match=r"'remove_after_s' is .*; write a positive number of seconds"):
+        ServerInitiator(remove_after_s=value)
+
+
+def test_a_removed_client_registers_again_when_it_reconnects(actors: Actors) -> None:
+    fleet = Fleet(actors, server())
+    fleet.join("a")
+    transport = mailbox_of(fleet.clients["a"]).transport
+    for _ in range(2):
+        transport.announce(Presence.DISCONNECTED)
+        wait_until(lambda: not fleet.members())
+        transport.announce(Presence.READY)
+        wait_until(lambda: fleet.members() == {"a"})
+    fleet.begin().result(DEADLINE_S)
+    assert fleet.next_answerers() == ["a"]
+
+
+def test_a_removal_cancels_the_tasks_that_the_broker_keeps(actors: Actors, broker_url: str) -> None:
+    actors.broker = broker_url
+    fleet = Fleet(actors, server(), NEVER_S)
+    fleet.join("a")
+    fleet.stop("a")
+    task = fleet.probe.call_task(at("a/trainer"), "train2", payloads={"update": {"w": np.zeros(2)}})
+    fleet.remove("a")
+    with pytest.raises(rml.HandlerError, match="cancelled, since its role has been removed"):
+        task.result(DEADLINE_S)
+    assert not mailbox_of(fleet.server).unanswered
+
+
+# rounds
+
+
+def test_the_demo_trains_with_any_three_clients_and_does_not_wait_for_their_removal(actors: Actors) -> None:
+    text = (DEMO / "server.yaml").read_text(encoding="utf-8").replace("!include", "")
+    roles = yaml.safe_load(text)["roles"]
+    assert roles["registration"]["options"]["remove_after_s"] > 0
+    fleet = Fleet(actors, FLCoordinator(**{**roles["coordinator"]["options"], "rounds": 1}), NEVER_S)
+    fleet.join("a1", "b1", "c1", "a2", "b2", "c2", "a3")
+    fleet.stop("a1", "b1", "c1", "a2")
+    fleet.begin().result(DEADLINE_S)
+    assert fleet.next_answerers() == ["a3", "b2", "c2"]
+
+
+@both_coordinators
+def test_a_round_that_lacks_half_of_all_clients_ends_when_the_offline_ones_are_removed(
+    actors: Actors, coordinator: Any
+) -> None:
+    fleet = Fleet(actors, coordinator(at_least=0.5), NEVER_S)
+    fleet.join("a", "b", "c", "d", "e")
+    fleet.stop("c", "d", "e")
+    run = fleet.begin()
+    fleet.wait_for_answers_of("a", "b")
+    fleet.remove("c", "d", "e")
+    run.result(DEADLINE_S)
+    assert fleet.next_answerers() == ["a", "b"]
+
+
+@both_coordinators
+@pytest.mark.parametrize("is_mid_round", [False, True])
+@pytest.mark.parametrize("remaining", [[], ["a"], ["a", "b"]])
+def test_a_round_waits_for_new_clients_if_fewer_than_at_least_remain(
+    actors: Actors, coordinator: Any, is_mid_round: bool, remaining: list[str]
+) -> None:
+    fleet = Fleet(actors, coordinator(at_least=3), NEVER_S)
+    fleet.join("a", "b", "c")
+    gone = ["a", "b", "c"][len(remaining) :]
+    fleet.stop(*gone)
+    if not is_mid_round:
+        fleet.remove(*gone)
+    run = fleet.begin()
+    fleet.wait_for_answers_of(*remaining)
+    if is_mid_round:
+        fleet.remove(*gone)
+    new = ["x", "y", "z"][len(remaining) :]
+    fleet.join(*new)
+    run.result(DEADLINE_S)
+    assert fleet.next_answerers() == [*remaining, *new]
+
+
+@pytest.mark.parametrize("options", [{"clients": 3}, {"enough": 3}, {"clients": 0.4, "at_least": 1}])
+def test_counts_that_exceed_the_remaining_clients_do_not_end_the_run(
+    actors: Actors, options: dict[str, Any]
+) -> None:
+    fleet = Fleet(actors, server(2, **options))
+    fleet.join("a", "b", "c")
+    fleet.stop("c")
+    wait_until(lambda: fleet.members() == {"a", "b"})
+    assert fleet.begin().result(DEADLINE_S) == {"accuracy": 2.0}
+
+
+def test_options_that_were_impossible_before_a_removal_are_still_an_error(actors: Actors) -> None:
+    fleet = Fleet(actors, server(clients=9))
+    fleet.join("a", "b")
+    fleet.stop("b")
+    wait_until(lambda: fleet.members() == {"a"})
+    with pytest.raises(rml.CallerError, match="'clients' is 9, and the relationship 'client' has 1 members"):
+        fleet.begin().result(DEADLINE_S)
+
+
+def test_failing_clients_still_end_a_run_after_a_removal(actors: Actors) -> None:
+    fleet = Fleet(actors, server())
+    fleet.join("a", "b", answer=fail)
+    fleet.stop("b")
+    wait_until(lambda: fleet.members() == {"a"})
+    with pytest.raises(rml.HandlerError, match="out of memory"):
+        fleet.begin().result(DEADLINE_S)
+
+
+@pytest.mark.parametrize("has_broker", [False, pytest.param(True, marks=pytest.mark.system)])
+def test_a_round_that_waits_for_lost_clients_gives_up_a_removed_one(
+    actors: Actors, has_broker: bool, request: pytest.FixtureRequest
+) -> None:
+    if has_broker:
+        actors.broker = request.getfixturevalue("broker_url")
+    fleet = Fleet(actors, server(wait_for_lost=True), NEVER_S)
+    fleet.join("a", "b")
+    fleet.stop("b")
+    run = fleet.begin()
+    fleet.wait_for_answers_of("a")
+    fleet.remove("b")
+    run.result(DEADLINE_S)
+    assert fleet.next_answerers() == ["a"]
+
+
+class StrictSelector(rml.Role):
+    """A user's selector, which fails if there are fewer clients than it shall select."""
+
+    @rml.Service()
+    def select_client(self, _: rml.RoleInstanceID, args: Any, __: Any) -> list[rml.RoleInstanceID]:
+        return random.Random(0).sample(sorted(self.ctx.members("client")), args["count"])
+
+
+def test_a_selector_of_ones_own_is_not_asked_for_more_clients_than_remain(actors: Actors) -> None:
+    fleet = Fleet(actors, server(clients=3), selector=StrictSelector())
+    fleet.join("a", "b", "c")
+    fleet.stop("c")
+    wait_until(lambda: fleet.members() == {"a", "b"})
+    fleet.begin().result(DEADLINE_S)
+    assert fleet.next_answerers() == ["a", "b"]
+
+
+# many clients
+
+
+def pass_through(fleet: Fleet, generations: int) -> Iterator[list[str]]:
+    """Let each round be trained by three new clients. Yield their names while the next round waits."""
+    in_next_round = threading.Semaphore(0)
+
+    def answer(client: Client, update: Any) -> Any:
+        if len(client.asked) > 1:  # the next round, in which this client is killed
+            killed = threading.Event()
+            task = current_cancellation.get()
+            assert task is not None
+            task.when_cancelled(killed.set)
+            in_next_round.release()
+            killed.wait(DEADLINE_S)
+            rml.check_cancelled()
+        return {"update": {"w": update["w"] + 1}, "data_size": 1, "metrics": {}}
+
+    for number in range(generations):
+        names = [f"visitor{number}-{each}" for each in "abc"]
+        fleet.join(*names, answer=answer)
+        assert fleet.next_answerers() == names
+        for _ in names:
+            assert in_next_round.acquire(timeout=DEADLINE_S)
+        for name in names:
+            fleet.clients.pop(name).kill()
+        wait_until(lambda: not fleet.members())
+        yield names
+
+
+def reachable_from(root: object) -> list[object]:
+    """Return the containers, strings and RoleML objects that an actor holds, without those of others."""
+    seen = {id(root): root}
+    unvisited = [root]
+    while unvisited:
+        for each in gc.get_referents(unvisited.pop()):
+            module = type(each).__module__
+            is_data = isinstance(each, str | tuple | list | set | frozenset | dict)
+            is_part = module.startswith(("roleml.", "collections", "functools"))
+            is_shared = module in (
+                "roleml.shared.executors",
+                "roleml.shared.clock",
+                "roleml.messaging.embedded",
+            )
+            if id(each) not in seen and (is_data or is_part) and not is_shared:
+                seen[id(each)] = each
+                unvisited.append(each)
+                if isinstance(each, dict):  # the collector omits keys that are strings
+                    seen |= {id(key): key for key in list(each) if isinstance(key, str)}
+    return list(seen.values())
+
+
+def visitors_known_to(actor: rml.Actor) -> set[str]:
+    texts = (each for each in reachable_from(actor) if isinstance(each, str))
+    return {text for text in texts if "visitor" in text}
+
+
+@both_coordinators
+def test_the_server_keeps_nothing_for_removed_clients(actors: Actors, coordinator: Any) -> None:
+    fleet = Fleet(actors, coordinator(10, at_least=3))
+    fleet.join("visitor-a", "visitor-b", "visitor-c")
+    assert visitors_known_to(fleet.server)
+    fleet.stop("visitor-a", "visitor-b", "visitor-c")
+    wait_until(lambda: not visitors_known_to(fleet.server))
+    run = fleet.begin()
+    first, *_ = pass_through(fleet, 3)
+    assert not {text for text in visitors_known_to(fleet.server) if text.startswith(tuple(first))}
+    run.cancel()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_broker", [False, pytest.param(True, marks=pytest.mark.system)])
+def test_memory_and_the_work_of_a_round_do_not_grow_while_200_clients_pass(
+    actors: Actors, has_broker: bool, request: pytest.FixtureRequest
+) -> None:
+    if has_broker:
+        actors.broker = request.getfixturevalue("broker_url")
+    selector = CountingSelector()
+    fleet = Fleet(actors, server(100, at_least=3, min_clients=3), selector=selector)
+    run = fleet.begin()
+    objects, messages, excluded, known = [], [0], [], []
+    for _ in pass_through(fleet, 67):
+        objects.append(len(reachable_from(fleet.server)))
+        known.append(len({text.partition("/")[0] for text in visitors_known_to(fleet.server)}))
+        messages.append(fleet.server.sent.messages)
+        excluded.append(selector.most_excluded)
+    run.cancel()
+    per_round = [after - before for before, after in itertools.pairwise(messages)]
+    # The minimum leaves out what is briefly in flight. One object for each client would add 150.
+    assert min(objects[-10:]) < min(objects[5:15]) + 30
+    assert min(known[-10:]) <= 6
+    assert min(per_round[-10:]) <= max(per_round[5:15])
+    assert excluded[-1] <= 9
+
+
+class CountingSelector(ClientSelector):
+    """A selector that records the longest list of clients that a round has had to leave out."""
+
+    most_excluded = 0
+
+    @rml.Service(expand=True)
+    def select_client(self, caller: rml.RoleInstanceID, count: int, without: Any) -> Any:  # type: ignore[override]
+        self.most_excluded = max(self.most_excluded, len(without))
+        return super().select_client(caller, count=count, without=without)
