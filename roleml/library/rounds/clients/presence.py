@@ -57,7 +57,7 @@ class Clients:
             return set(self._away)
 
     def is_away(self, client: RoleInstanceID) -> bool:
-        """Return True if the client's actor is offline, or not started yet, or if it is no longer a member."""
+        """Return True if the client is no longer a member, or its actor is offline or not started yet."""
         return client in self._away or (client[1] in self._former_roles and client not in self.all())
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
