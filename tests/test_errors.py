@@ -122,6 +122,7 @@ RML-B020 hub
 RML-B021 run
 RML-B022 routing
 RML-B023 sandbox
+RML-B024 waits
 """
 
 # Internal errors, which are always caught.

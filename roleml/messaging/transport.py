@@ -195,6 +195,8 @@ class Transport(ABC):
     callers_repeat_tasks = False
     #: False if other actors must not learn from the account how long the handlers of this one take
     reveals_times = True
+    #: False if the actor's reports must have neither scores nor the reasons of waits
+    reveals_activity = True
     #: True if the actor must learn of its own reconnections, even while it has no subscription to renew
     needs_reconnections = False
     #: True if actors of other processes can use the same broker.

@@ -13,7 +13,7 @@ from roleml.monitoring.logins import REMEDY, describe_ignoring
 from roleml.monitoring.stored_tasks import awaited_tasks
 from roleml.shared.build import build_id
 from roleml.shared.printable import printable
-from roleml.shared.units import counted, some_of
+from roleml.shared.units import ago, counted, some_of
 
 if TYPE_CHECKING:  # the process of a run starts faster without the client for HTTP
     from roleml.monitoring.survey import Survey
@@ -22,6 +22,8 @@ if TYPE_CHECKING:  # the process of a run starts faster without the client for H
 SLOW_FACTOR = 10
 #: The shortest time that counts as slow, and the number of finished runs that a mean needs.
 SLOW_S, USUAL_AFTER = 1.0, 3
+#: The times after which a wait is shown, and after which a missing quorum is a problem.
+SHOWN_AFTER_S, STALLED_AFTER_S = 3.0, 60.0
 #: The largest difference of clocks that is not a problem.
 CLOCK_S = 5.0
 #: The days before its end from which a certificate is a problem. A new authority must reach all machines.
@@ -40,14 +42,39 @@ class Running(NamedTuple):
     channel: str
     for_s: float
     usual_s: float | None
+    #: True if a handler of the channel waits, and says why
+    has_reason: bool = False
 
     @property
     def is_slow(self) -> bool:
-        return self.usual_s is not None and self.for_s >= max(SLOW_S, SLOW_FACTOR * self.usual_s)
+        if self.usual_s is None or self.has_reason:
+            return False
+        return self.for_s >= max(SLOW_S, SLOW_FACTOR * self.usual_s)
+
+
+class Wait(NamedTuple):
+    """A wait with a reason. `role` is empty in a thread that the user has started."""
+
+    actor: str
+    role: str
+    reason: str
+    for_s: float
+    lacks_quorum: bool
+
+    @property
+    def is_stalled(self) -> bool:
+        """True if a run that has begun has lacked its quorum for a minute."""
+        return self.lacks_quorum and self.for_s >= STALLED_AFTER_S
+
+    def describe(self) -> str:
+        """Return one line with the role, the duration and the reason."""
+        who = f"{self.actor}/{self.role}".rstrip("/")
+        return printable(f"{who} has waited {ago(self.for_s)}: {' '.join(self.reason.split())}")
 
 
 def problems(survey: Survey) -> Iterator[Finding]:
     """Yield each problem with its remedy."""
+    yield from (_wait_finding(wait) for wait in waits(survey) if wait.is_stalled)
     for (actor, role), error in run_errors(survey).items():
         if error is not None:
             first_line = printable(error.partition("\n")[0])
@@ -97,6 +124,25 @@ def problems(survey: Survey) -> Iterator[Finding]:
     yield from _ending_certificates(certificates(survey))
 
 
+def waits(survey: Survey) -> list[Wait]:
+    """Return the waits that have a reason: first those for a quorum, and then the longest."""
+    found = [
+        Wait(actor, each["role"], each["reason"], each["for_s"], bool(each["lacks_quorum"]))
+        for actor, report in survey.reports.items()
+        for each in report.get("waits", ())
+    ]
+    return sorted(found, key=lambda wait: (not wait.lacks_quorum, -wait.for_s))
+
+
+def notable_waits(survey: Survey) -> list[Wait]:
+    """Return the waits that have lasted a few seconds, except for those among the `problems`."""
+    return [wait for wait in waits(survey) if wait.for_s >= SHOWN_AFTER_S and not wait.is_stalled]
+
+
+def _wait_finding(wait: Wait) -> Finding:
+    return Finding("warning", "waits", wait.describe(), "the run continues as soon as it has its quorum")
+
+
 def run_errors(survey: Survey) -> dict[tuple[str, str], str | None]:
     """Return the error of each `Runnable` role, by actor and role; None if its run() has not failed."""
     return {
@@ -134,11 +180,12 @@ def running_handlers(survey: Survey) -> Iterator[Running]:
 def handlers_in(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[Running]:
     """Yield the oldest running handler of each channel, from the reports of actors by name."""
     for actor, report in reports.items():
+        with_reason = {(each["role"], each["channel"]) for each in report.get("waits", ())}
         for name, role in report["roles"].items():
             for channel, for_s in report.get("running", {}).get(name, {}).items():
                 done = role["durations"].get(channel, {"number": 0})
                 usual_s = done["seconds"] / done["number"] if done["number"] >= USUAL_AFTER else None
-                yield Running(actor, name, channel, for_s, usual_s)
+                yield Running(actor, name, channel, for_s, usual_s, (name, channel) in with_reason)
 
 
 def version_of(told: Mapping[str, Any] | None = None) -> str:

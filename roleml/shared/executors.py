@@ -24,6 +24,7 @@ from functools import partial
 from types import BuiltinFunctionType
 from typing import Any
 
+from roleml.shared.explained_waits import ExplainedWait
 from roleml.shared.forks import call_in_forks
 from roleml.shared.resources import is_starved
 from roleml.shared.waiting import poll_s
@@ -93,41 +94,94 @@ def _instructions(workers: Iterable[_Worker]) -> dict[_Worker, object] | None:
     return instructions
 
 
-_here = threading.local()  # its `worker` is that of the current thread
+class _ThreadState(threading.local):
+    """The state of the current thread. Its defaults save the time of a failed look-up in each wait."""
+
+    worker: _Worker | None = None
+    #: the functions that release and acquire each lock of `held_unless_waiting`
+    lendable: tuple[tuple[Work, Work], ...] = ()
+
+
+_here = _ThreadState()
 call_in_forks(lambda: vars(_here).clear())
 
 
 class waiting:  # noqa: N801  # used like a function, and quicker than one
-    """Mark a block in which a job only waits. Others may begin meanwhile. Outside of a pool, do nothing."""
+    """Mark a block in which a role only waits, so that other tasks may begin meanwhile.
 
-    __slots__ = ("_counted", "_lent", "_worker")
+    Args:
+        reason: the text that `roleml status` shows with the duration of the block, such as "2 of 3 votes have
+            arrived". Any actor on the broker can read it. For a text that changes, pass a function. Another
+            thread calls it for each report, so it must not block. An empty text shows nothing.
+
+    Raises:
+        TypeError: the reason is neither a string nor a function.
+    """
+
+    _reason: str | Callable[[], str] | None = None
+    _explained: ExplainedWait | None = None
+    #: the worker that its pool counts as waiting
+    _paused: _Worker | None = None
+    _lent: tuple[tuple[Work, Work], ...] = ()
+
+    def __init__(self, reason: str | Callable[[], str] | None = None) -> None:
+        if reason is not None:
+            if not (isinstance(reason, str) or callable(reason)):
+                raise TypeError(f"the reason of a wait is {reason!r}; pass a string, or a function for one")
+            self._reason = reason
 
     def __enter__(self) -> None:
-        worker: _Worker | None = getattr(_here, "worker", None)
-        self._worker, self._counted = worker, False
-        self._lent: tuple[tuple[Work, Work], ...] = getattr(_here, "lendable", ())
+        if self._reason is not None:
+            self._explained = self._explain(self._reason)
+            self._explained.begin()
+        self._lent = _here.lendable
         if self._lent:
             _here.lendable = ()
             for release, _ in reversed(self._lent):
                 release()
+        worker = _here.worker
         if worker is not None:
-            self._counted = worker.pool.pause(worker)
+            if worker.pool.pause(worker):
+                self._paused = worker
             if worker.when_waiting is not None:
                 worker.when_waiting()
 
     def __exit__(self, *_: object) -> None:
-        if self._counted and self._worker is not None:
-            self._worker.pool.resume(self._worker)
+        if self._explained is not None:
+            self._explained.end()
+        if self._paused is not None:
+            worker, self._paused = self._paused, None
+            worker.pool.resume(worker)
         if self._lent:
             _here.lendable = self._lent
             for _release, acquire in self._lent:
                 acquire()
 
+    def _explain(self, reason: str | Callable[[], str]) -> ExplainedWait:
+        return ExplainedWait(reason, 0.0, lacks_quorum=False)
+
+
+class waiting_in_run(waiting):  # noqa: N801
+    """A block of a wait for clients or peers, which has already lasted `waited_s`.
+
+    With `lacks_quorum`, a run that has begun cannot go on. After a minute, that fails `status --strict`.
+    """
+
+    def __init__(
+        self, reason: str | Callable[[], str], waited_s: float = 0.0, *, lacks_quorum: bool = True
+    ) -> None:
+        super().__init__(reason)
+        self._waited_s = waited_s
+        self._lacks_quorum = lacks_quorum
+
+    def _explain(self, reason: str | Callable[[], str]) -> ExplainedWait:
+        return ExplainedWait(reason, self._waited_s, lacks_quorum=self._lacks_quorum)
+
 
 @contextmanager
 def held_unless_waiting(acquire: Work, release: Work) -> Iterator[None]:
     """Hold a lock within a block, but not in its blocks of `waiting`, since the awaited job may need it."""
-    before = getattr(_here, "lendable", ())
+    before = _here.lendable
     acquire()
     _here.lendable = (*before, (release, acquire))
     try:
@@ -291,7 +345,7 @@ class ElasticPool:
             except BaseException:  # even SystemExit: the next job needs this thread
                 logger.exception("a background job failed")
             del job  # its results may be large; do not hold them while idle
-            if not hasattr(_here, "worker"):  # the job has forked, and the child ends with this thread
+            if _here.worker is None:  # the job has forked, and the child ends with this thread
                 return
             with self._lock:
                 if self._queued and worker in self._computing and self._has_room(1):
@@ -492,7 +546,7 @@ class OrderedExecutor:
                 queue.due = _AT_ONCE
             self._overtake_when_due(key, queue)
 
-        worker: _Worker | None = getattr(_here, "worker", None)
+        worker = _here.worker
         if worker is not None:
             worker.when_waiting = waits
         try:

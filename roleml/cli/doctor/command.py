@@ -107,7 +107,7 @@ def _examine(broker: BrokerURL, arguments: argparse.Namespace) -> Iterator[Findi
     from roleml.messaging.rabbitmq.admin.tls import certificate_ends
     from roleml.monitoring.diagnosis import findings, silent_actors
     from roleml.monitoring.logins import REMEDY, IgnoredLoginError
-    from roleml.monitoring.problems import problems
+    from roleml.monitoring.problems import notable_waits, problems
     from roleml.monitoring.survey import Survey
 
     failed, name_in_use = set(), None
@@ -132,6 +132,7 @@ def _examine(broker: BrokerURL, arguments: argparse.Namespace) -> Iterator[Findi
         shared = Finding("ok", "name", f"{arguments.actor!r} is an observer, and others may share its name")
         yield shared if report and list(report["roles"]) == [OBSERVER_ROLE] else name_in_use
     yield from problems(survey)
+    yield from (Finding("ok", "waits", wait.describe()) for wait in notable_waits(survey))
     yield from silent_actors(survey)
     if "connection" in failed and arguments.management is None:
         return

@@ -20,11 +20,13 @@ from roleml.cli.observer import is_default_name
 from roleml.core.actor.handler_stats import BUCKETS_S
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.monitoring.problems import (
+    SHOWN_AFTER_S,
     certificates,
     has_other_version,
     run_errors,
     running_handlers,
     tasks_without_role,
+    waits,
 )
 from roleml.monitoring.survey import Survey, Surveyor
 
@@ -78,6 +80,8 @@ def families(survey: Survey) -> Iterator[Metric]:
     yield from _of_actors(survey.reports)
     yield from _of_roles(survey.reports)
     yield from _of_subscribers(survey.reports)
+    yield from _of_progress(survey.reports)
+    yield from _of_waits(survey)
     yield from _of_problems(survey)
 
 
@@ -222,6 +226,50 @@ def _of_subscribers(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric
         for labels, number in numbers.items():
             missed.add_metric([name, *labels], number)
     yield from (waiting, missed)
+
+
+def _of_progress(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
+    of_role = ["actor", "role"]
+    done = GaugeMetricFamily("roleml_rounds_done", "Completed rounds of a coordinator's run.", labels=of_role)
+    planned = GaugeMetricFamily("roleml_rounds_planned", "Rounds of a coordinator's run.", labels=of_role)
+    scores = GaugeMetricFamily(
+        "roleml_score", "Latest value of a metric of a coordinator's model.", labels=[*of_role, "metric"]
+    )
+    for actor, report in reports.items():
+        for role, progress in report.get("progress", {}).items():
+            done.add_metric([actor, role], progress["rounds_done"])
+            planned.add_metric([actor, role], progress["rounds"])
+            for metric, value in progress["scores"].items():
+                scores.add_metric([actor, role, metric], value)
+    yield from (done, planned, scores)
+
+
+def _of_waits(survey: Survey) -> Iterator[Metric]:
+    duration = GaugeMetricFamily(
+        "roleml_wait_seconds",
+        "Duration of a wait that has a reason, once it has lasted a few seconds.",
+        labels=["actor", "role", "reason"],
+    )
+    stalled = GaugeMetricFamily(
+        "roleml_run_stalled", "1 if a run has lacked its quorum for a minute.", labels=["actor", "role"]
+    )
+    longest_s: dict[tuple[str, str, str], float] = {}  # several threads may wait for the same reason
+    is_stalled = {
+        (actor, role): False
+        for actor, report in survey.reports.items()
+        for role in report.get("progress", ())
+    }
+    for wait in waits(survey):
+        if wait.for_s >= SHOWN_AFTER_S:  # each short wait would make a new time series
+            labels = (wait.actor, wait.role, wait.reason)
+            longest_s[labels] = max(wait.for_s, longest_s.get(labels, 0.0))
+        if wait.is_stalled:
+            is_stalled[wait.actor, wait.role] = True
+    for labels, for_s in longest_s.items():
+        duration.add_metric(labels, for_s)
+    for role, value in is_stalled.items():
+        stalled.add_metric(role, value)
+    yield from (duration, stalled)
 
 
 def _of_problems(survey: Survey) -> Iterator[Metric]:

@@ -43,10 +43,11 @@ TOP = f"""\
 Show the same as `roleml status`, with rates, and refresh it until Ctrl-C. {SOURCES}"""
 
 STATUS_CODES = """\
-exit codes: 0 success; 1 with --strict, an actor is not online, run() of a role has failed, tasks wait for a
-missing role, a handler is slow, a clock or a version differs, a certificate expires soon, a hub or site has a
-fault such as a full disk, or the broker has an alarm; 2 usage error; 3 the broker cannot be reached, the
-actors ignore this login, or they are unknown: enable the management plugin, or name a configuration"""
+exit codes: 0 success; 1 with --strict, an actor is not online, a run has lacked its quorum for a minute,
+run() of a role has failed, tasks wait for a missing role, a handler is slow, a clock or a version differs, a
+certificate expires soon, a hub or site has a fault such as a full disk, or the broker has an alarm; 2 usage
+error; 3 the broker cannot be reached, the actors ignore this login, or they are unknown: enable the
+management plugin, or name a configuration"""
 
 TOP_CODES = """\
 exit codes: 0 success; 2 usage error; 3 as for status; 130 interrupted"""

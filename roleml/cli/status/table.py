@@ -9,7 +9,7 @@ from typing import Any
 from roleml.core.actor.missed_events import describe_missed
 from roleml.core.actor.reports import transfers_in
 from roleml.messaging.progress import transfer_to_show
-from roleml.monitoring.problems import problems
+from roleml.monitoring.problems import notable_waits, problems
 from roleml.monitoring.survey import Backlog, Sight, Survey
 from roleml.shared.printable import printable
 from roleml.shared.units import ago, counted, size
@@ -27,6 +27,8 @@ NATIVE = "actor"
 LONG_S = 10.0
 #: The maximum number of such calls to list for each actor.
 MOST_CALLS = 3
+#: The maximum numbers of waits with a reason, and of a coordinator's scores.
+MOST_WAITS, MOST_SCORES = 10, 6
 
 Row = Mapping[str, str]
 
@@ -62,7 +64,7 @@ def table(survey: Survey, before: Survey | None = None, width: int = 0) -> list[
 
 
 def remarks(survey: Survey, width: int = 0) -> list[str]:
-    """Return the number of online actors, problems that need attention (``!``), and calls that take long.
+    """Return the number of online actors, problems that need attention (``!``), progress, and long waits.
 
     Lines longer than ``width`` are wrapped. 0 means no limit.
     """
@@ -75,6 +77,8 @@ def remarks(survey: Survey, width: int = 0) -> list[str]:
         what = " and ".join(survey.short_of)
         told.append(f"! the broker is short of {what}: until it has more, no actor can send or reply")
     told += [f"! {problem.text}" for problem in problems(survey)]
+    told += _waits(survey)
+    told += [f"  {line}" for sight in sights for line in _progress(sight)]
     told += [f"! {trouble}" for sight in sights for trouble in _troubles(sight, survey)]
     told += [f"  {delay}" for sight in sights for delay in _delays(sight, survey)]
     told += [
@@ -125,6 +129,25 @@ def _rate(sight: Sight, role: str, survey: Survey, before: Survey | None) -> str
     if None in counts:
         return ""
     return f"{(counts[1] - counts[0]) / (survey.at_s - before.at_s):.1f}"
+
+
+def _waits(survey: Survey) -> list[str]:
+    """Return a line for each wait that has a reason. A missing quorum needs attention."""
+    waits = notable_waits(survey)
+    told = [f"{'!' if wait.lacks_quorum else ' '} {wait.describe()}" for wait in waits[:MOST_WAITS]]
+    if len(waits) > MOST_WAITS:
+        told.append(f"  --json lists {counted(len(waits) - MOST_WAITS, 'more wait')}")
+    return told
+
+
+def _progress(sight: Sight) -> Iterator[str]:
+    """Yield a line for each coordinator, with its rounds and its main scores."""
+    for role, progress in (sight.report or {}).get("progress", {}).items():
+        line = f"{sight.name}/{role} has completed {progress['rounds_done']} of {progress['rounds']} rounds"
+        scores = progress["scores"]
+        main = [name for name in scores if name.rpartition(".")[0] not in scores]  # no `loss.worst`
+        shown = ", ".join(f"{name} {scores[name]:.4g}" for name in main[:MOST_SCORES])
+        yield f"{line}: {shown}" if shown else line
 
 
 def _troubles(sight: Sight, survey: Survey) -> Iterator[str]:

@@ -55,13 +55,14 @@ class Durations:
 class _Handling:
     """One run of a handler, as a context manager. It is a member of ``running``, and ``ctx`` is active."""
 
-    __slots__ = ("_ctx", "_running", "_token", "began_s", "channel", "role")
+    __slots__ = ("_ctx", "_running", "_token", "began_s", "channel", "role", "thread")
 
     def __init__(self, ctx: Context, running: set[_Handling], role: str, channel: str) -> None:
         self._ctx = ctx
         self._running = running
         self.role = role
         self.channel = channel
+        self.thread = threading.get_ident()
         self.began_s = time.perf_counter()
 
     def __enter__(self) -> float:
@@ -94,6 +95,14 @@ class HandlerStats:
         newest_first = sorted(self._running.copy(), key=lambda each: -each.began_s)
         now_s = time.perf_counter()
         return {each.channel: now_s - each.began_s for each in newest_first if each.role == role}
+
+    def handler_in(self, thread: int) -> tuple[str, str] | None:
+        """Return the role and channel of the innermost handler that runs in a thread, if there is one."""
+        nested = [each for each in self._running.copy() if each.thread == thread]
+        if not nested:
+            return None
+        innermost = max(nested, key=lambda each: each.began_s)
+        return innermost.role, innermost.channel
 
     def done(self, role: str, channel: str, began_s: float) -> None:
         """Record a handled service, task or event. ``began_s`` is a value of ``time.perf_counter``."""

@@ -1,7 +1,8 @@
 """Status reports of actors: their roles, their activity, and their last failure.
 
 Every actor answers requests for a report, on every transport. No role is needed for that. A report holds
-names, states and numbers, and the text of the last error. It never holds args, payloads or elements.
+names, states and numbers, the text of the last error, and the reasons of waits. It never holds args, payloads
+or elements. The processes of a hub's runs report neither reasons nor progress, which has scores.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 import roleml
+from roleml.core.actor.activity import describe_waits, progress_of
 from roleml.core.actor.event_dispatch import EventDispatch
 from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import Events
@@ -65,8 +67,9 @@ class Reports:
         """Describe the state of the actor in JSON types. Ages and durations are in seconds.
 
         The report has the status of each role, the requests that it handled, outgoing calls, pending
-        requests, incoming payloads, rejected messages, and the last failure. Every actor of the same broker
-        may request it. It contains no args, payloads or elements.
+        requests, incoming payloads, rejected messages, the last failure, the reasons of waits, and the
+        progress of coordinators. Every actor of the same broker may request it. It contains no args, payloads
+        or elements.
         """
         now, received, sent = time.monotonic(), self.mailbox.transport.stats(), self.mailbox.stats.sent
         waiting = self.mailbox.unanswered
@@ -78,6 +81,7 @@ class Reports:
             "missing_members": self.starting.missing()[:MOST_WAITING],
             "leaving": [each._asdict() for each in received.leaving],
             "published_bytes": received.published_bytes,
+            **(self._activity() if self.mailbox.transport.reveals_activity else {}),
         }
         return {
             "actor": self.ctx.profile.name,
@@ -127,6 +131,15 @@ class Reports:
             "rejected": dict(received.rejected),
             "redelivered": received.redelivered,
             "last_failure": describe_failure(self.stats, now),
+        }
+
+    def _activity(self) -> dict[str, Any]:
+        progress = {name: progress_of(role) for name, role in list(self.roles.items())}
+        waits = describe_waits(self.ctx, self.stats, self.runnables)
+        waits.sort(key=lambda each: not each["lacks_quorum"])
+        return {
+            "waits": waits[:MOST_WAITING],
+            "progress": {name: each for name, each in progress.items() if each is not None},
         }
 
     def _role(self, name: str) -> dict[str, Any] | None:
@@ -309,6 +322,8 @@ _OPTIONAL = {
     "missing_members": _list(_text),
     "leaving": _list(_transfer),
     "published_bytes": _number,
+    "waits": _list(_record(role=_text, channel=_text, reason=_text, for_s=_number, lacks_quorum=_number)),
+    "progress": _mapping(_record(rounds_done=_number, rounds=_number, scores=_mapping(_number))),
 }
 
 

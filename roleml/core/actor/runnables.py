@@ -83,6 +83,10 @@ class Runnables:
         running = name not in self._ended
         return {"running": running, "stops": _has_stop(role), "error": self._ended.get(name)}
 
+    def role_in(self, thread: int) -> str:
+        """Return the name of the role whose run() has this thread, or ""."""
+        return next((name for name, (_, own) in self.threads.copy().items() if own.ident == thread), "")
+
     def any_failed(self) -> bool:
         """Return True if run() has failed in a role that is still hosted."""
         return any(self._ended.get(name) for name in list(self.threads))

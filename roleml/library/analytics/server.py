@@ -28,7 +28,9 @@ from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.updates.pipeline import Pipeline, read_steps
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
+from roleml.shared.executors import waiting_in_run
 from roleml.shared.shares import share_of
+from roleml.shared.units import counted
 
 T = TypeVar("T")
 
@@ -351,5 +353,8 @@ class TableServer(Role):
                 self._failures.subtract(failed - broken)  # one more attempt for each
                 self.clients.wait(arrivals, RETRY_S)
                 continue
-            deadline.report(self.logger, "waiting for %s to return", ", ".join(map(str, sorted(away))))
-            self.clients.wait(arrivals)
+            need = f"the run needs {counted(needed, 'client')}, and {self.clients.describe_presence()}"
+            names = ", ".join(map(str, sorted(away))) or "clients"
+            deadline.report(self.logger, "waiting for %s to return: %s", names, need)
+            with waiting_in_run(f"{need}; start more, or lower 'at_least'", deadline.waited_s):
+                self.clients.wait(arrivals)

@@ -25,6 +25,7 @@ from roleml.library.rounds.round import Round
 from roleml.library.rounds.sums.partial_sum import PartialSum
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
+from roleml.shared.executors import waiting_in_run
 from roleml.shared.options import Option
 from roleml.shared.shares import share_of
 from roleml.shared.units import counted
@@ -197,7 +198,9 @@ class BufferedServer(Coordinator):
                     this.lost |= self.pool.away()
                     total.discard_updates()
                     break
-                absences.wait(this.shown, arrivals, wait.waited_s)
+                need = self.pool.describe_need(this.shown, self.least)
+                with waiting_in_run(f"{need}; start more, as the 'merger' needs them", wait.waited_s):
+                    absences.wait(this.shown, arrivals, wait.waited_s)
         if total.count < self.aggregation.fewest_updates(robustly=False):
             total.discard_updates()
         return total

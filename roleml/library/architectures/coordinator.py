@@ -38,6 +38,7 @@ from roleml.library.trainers.seeding import LIKE_THE_SERVER
 from roleml.library.updates.step import Cohort
 from roleml.shared.added import Added
 from roleml.shared.deadline import Deadline
+from roleml.shared.executors import waiting_in_run
 
 #: the longest pause between two attempts at a round, while no client arrives
 _LONGEST_PAUSE_S = 64.0
@@ -347,6 +348,7 @@ class Coordinator(BaseCoordinator):
         attempt = missed_deadlines = 0
         pause_s = LOOK_EVERY_S
         first_arrivals = self.pool.arrivals
+        stall: Deadline | None = None
         while True:
             self.__wait_for_any_client(number + 1)
             arrivals = self.pool.arrivals
@@ -371,7 +373,13 @@ class Coordinator(BaseCoordinator):
                 if self._round_runner.deadline.limited:
                     warn_once(self.logger, _DEADLINE_DOUBLED)
                 continue
-            self.pool.wait(arrivals, pause_s)
+            stall = stall or Deadline()
+            reason = (
+                f"round {this.shown} has too few clients for an update, and {self.pool.describe_presence()}; "
+                "start more, or lower 'at_least'"
+            )
+            with waiting_in_run(reason, stall.waited_s):
+                self.pool.wait(arrivals, pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
             if self.pool.arrivals != arrivals:
                 pause_s = LOOK_EVERY_S
@@ -383,10 +391,14 @@ class Coordinator(BaseCoordinator):
         absences = self._round_runner.absences
         wait = Deadline()
         arrivals = self.pool.arrivals
-        while self.pool.all() and self.pool.all() <= self.pool.away():
+        while self.pool.all() <= self.pool.away() and (self.pool.all() or self.pool.removals()):
             absences.require_time_left(shown_round)
-            wait.report(self.logger, "round %d is waiting for clients to return", shown_round)
-            absences.wait(shown_round, arrivals, wait.waited_s)
+            text = "round %d is waiting for clients to return: it needs 1, and %s"
+            wait.report(self.logger, text, shown_round, self.pool.describe_presence())
+            with waiting_in_run(
+                lambda: f"{self.pool.describe_need(shown_round, 1)}; start one", wait.waited_s
+            ):
+                absences.wait(shown_round, arrivals, wait.waited_s)
             arrivals = self.pool.arrivals
         self.pool.wait_for(1)
 

@@ -35,6 +35,7 @@ from roleml.library.rounds.server_downloads import CompressingCoordinator, downl
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.library.updates.step import Stage
 from roleml.shared.errors import option_error
+from roleml.shared.executors import waiting_in_run
 from roleml.shared.options import Option
 from roleml.shared.units import counted
 
@@ -102,7 +103,8 @@ class Root(Coordinator, CompressingCoordinator):
         request = training_request(self, this.number, rounds)
         this.number += rounds - 1
         if not self.runner.available(self.upper.pool):
-            self.upper.pool.wait_for(1)
+            with waiting_in_run(lambda: f"{self.upper.pool.describe_need(this.shown, 1)}; start one"):
+                self.upper.pool.wait_for(1)
         total = self.runner.delegate(this, self.upper, self.model(), self._deadlines, **request)
         self.model().set_params(total.next_model())
 

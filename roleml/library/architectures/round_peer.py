@@ -22,7 +22,9 @@ from roleml.library.rounds.clients.participation import answers_needed
 from roleml.library.rounds.quorum import AnswerCount
 from roleml.library.rounds.round import Round
 from roleml.shared.accounting.scopes import measuring
+from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
+from roleml.shared.executors import waiting_in_run
 
 
 class OfferingPeer(GraphPeer):
@@ -292,6 +294,7 @@ class RoundObserver(PeerObserver):
         """Call `mix` of these peers, and again for those that wait for a neighbour."""
         peers = list(requests)
         mixed = set()
+        stall: Deadline | None = None
         while peers:
             arrivals = self.peers.arrivals
             messages = messages_for({peer: requests[peer] for peer in peers}, {})
@@ -309,7 +312,13 @@ class RoundObserver(PeerObserver):
                     mixed.add(trainer_of(answer.client))
             if peers:
                 peers.sort()
-                self.peers.wait_for_return(arrivals)
+                stall = stall or Deadline()
+                reason = (
+                    f"round {this.shown} needs all peers, and {self.peers.describe_presence()}; "
+                    "start the others, or set 'wait_for_lost: false'"
+                )
+                with waiting_in_run(reason, stall.waited_s):
+                    self.peers.wait_for_return(arrivals)
         this.late = set(map(trainer_of, this.late))
         # the training of the other peers has not reached the result
         this.answers = {client: answer for client, answer in this.answers.items() if client in mixed}

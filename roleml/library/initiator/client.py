@@ -9,6 +9,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, MemberHandlerProperties
 from roleml.core.role.exceptions import RoleInteractionError
+from roleml.shared.executors import waiting
 from roleml.shared.interfaces import Runnable
 
 
@@ -22,6 +23,8 @@ class ClientInitiator(Role, Runnable):
 
     #: the relationship that contains the server's initiator
     RELATIONSHIP_NAME: ClassVar[str] = "server"
+
+    __last_error = ""
 
     def __init_subclass__(cls, **options: Any) -> None:
         """Follow the relationship that the subclass names."""
@@ -39,7 +42,17 @@ class ClientInitiator(Role, Runnable):
 
     def run(self) -> None:
         """Wait for the first registration. So with ``--exit-when-done``, an actor does not end before it."""
-        self._registered.wait()
+        with waiting(self.__describe_wait):
+            self._registered.wait()
+
+    def __describe_wait(self) -> str:
+        reason = f"{self.rep_instance_name} is not registered yet"
+        if self.__last_error:
+            return f"{reason}: {self.__last_error}"
+        servers = ", ".join(sorted(map(str, self.ctx.members(self.RELATIONSHIP_NAME))))
+        if not servers:
+            return f"{reason}; add the server's initiator to the relationship {self.RELATIONSHIP_NAME!r}"
+        return f"{reason}; start {servers}"
 
     def stop(self) -> None:
         self._registered.set()
@@ -50,6 +63,7 @@ class ClientInitiator(Role, Runnable):
         try:
             self.call(server, "register", args={"instance_name": self.rep_instance_name})
         except RoleInteractionError as error:
+            self.__last_error = str(error).partition("\n")[0]
             self.logger.info("%s is not registered yet: %s", self.rep_instance_name, error)
         else:
             self.logger.info("%s is registered", self.rep_instance_name)

@@ -13,7 +13,9 @@ from roleml.core.role.base import Role, RoleHost
 from roleml.core.role.channels import MemberChange, MemberHandler, Service
 from roleml.shared.clock import shared_clock
 from roleml.shared.errors import option_error
+from roleml.shared.executors import waiting
 from roleml.shared.interfaces import Runnable
+from roleml.shared.units import counted
 
 
 class ServerInitiator(Role, Runnable):
@@ -85,7 +87,9 @@ class ServerInitiator(Role, Runnable):
             self._enough.set()
 
     def run(self) -> None:
-        if not self._enough.wait(self.max_seconds):
+        with waiting(self.__describe_wait):
+            has_enough = self._enough.wait(self.max_seconds)
+        if not has_enough:
             self.logger.warning(
                 "starting after %g s with %d of %d clients",
                 self.max_seconds,
@@ -94,6 +98,12 @@ class ServerInitiator(Role, Runnable):
             )
         if not self._stopped:
             self.start_impl()
+
+    def __describe_wait(self) -> str:
+        return (
+            f"the run needs {counted(self.min_clients, 'registered client')} to begin, and has "
+            f"{len(self._registered)}; start more, or lower 'min_clients'"
+        )
 
     def stop(self) -> None:
         """Prevent the start, if it has not happened yet."""

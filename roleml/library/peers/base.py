@@ -15,7 +15,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import ErrorHandlingStrategy, Message
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import shared_pool, waiting
+from roleml.shared.executors import shared_pool, waiting_in_run
 from roleml.shared.waiting import poll_s
 
 #: The interval at which a waiting peer checks whether it should stop, and retries failed calls.
@@ -125,7 +125,11 @@ class Peers(Role):
                     answers.append((peer, answer))
             if not failed or self.is_stopped():
                 break
-            with waiting(), self.changed:
+            peer, error = next(iter(failed.items()))
+            reason = (
+                f"{len(failed)} of {len(left)} calls of {channel!r} have failed; fix or stop {peer}: {error}"
+            )
+            with waiting_in_run(reason, deadline.waited_s, lacks_quorum=False), self.changed:
                 self.changed.wait(LOOKS_EVERY_S)
             left = [peer for peer in self.there() if peer in failed]
             for peer in left:
@@ -136,7 +140,7 @@ class Peers(Role):
         """Wait until ``ready()`` returns true. It is called after each notification of `changed`.
 
         Args:
-            whom: returns the names of the missing peers, for the log.
+            whom: returns the names of the missing peers, for the log and for `roleml status`.
 
         Raises:
             SystemExit: this role is `Runnable`, and was stopped.
@@ -149,9 +153,14 @@ class Peers(Role):
         if task is not None and task is not self._waiter:
             self._waiter = task
             task.when_cancelled(self._wake)
+        missing = "its peers"
+
+        def reason() -> str:
+            return f"it needs {missing}, and {self._describe_presence()}; check their logs"
+
         while True:
             check_cancelled()
-            with waiting(), self.changed:
+            with waiting_in_run(reason, deadline.waited_s, lacks_quorum=False), self.changed:
                 self.changed.wait_for(
                     lambda: ready() or self.is_stopped() or (task and task.cancelled), poll_s(LOOKS_EVERY_S)
                 )
@@ -162,7 +171,12 @@ class Peers(Role):
                 if ready():
                     return
                 missing = whom()
-            deadline.report(self.logger, "waiting for %s", missing)
+            deadline.report(self.logger, "waiting for %s; %s", missing, self._describe_presence())
+
+    def _describe_presence(self) -> str:
+        """Return a phrase such as "2 of 3 peers are online". This takes no lock."""
+        known = self.known()
+        return f"{len(known - self._lost | {self.id})} of {len(known)} peers are online"
 
     def _wake(self) -> None:
         def notify() -> None:

@@ -23,6 +23,7 @@ from roleml.core.role.types import Message
 from roleml.library.peers.base import Peers
 from roleml.library.peers.meeting import Arrival, Outcome, decide
 from roleml.library.peers.parts import Arrays, cut, join, mean_of, shapes_of
+from roleml.shared.executors import waiting_in_run
 
 
 @dataclass
@@ -220,9 +221,22 @@ class PeerGroup(Peers):
         def whom() -> str:
             return _names(missing()) or f"{lacking()} more peers, as 'quorum' is {self.quorum}"
 
+        def is_over() -> bool:
+            return not is_host() or (not missing() and lacking() <= 0)
+
+        def lacks_quorum() -> bool:
+            return len(self.there()) < self.quorum
+
+        def describe_quorum() -> str:
+            need = f"the group needs {self.quorum} peers, and {self._describe_presence()}"
+            return f"{need}; start more, or lower 'quorum'"
+
         with self.changed:
             self._arrivals[self.id] = arrival
-        self.wait_until(lambda: not is_host() or (not missing() and lacking() <= 0), whom)
+        self.wait_until(lambda: is_over() or lacks_quorum(), whom)
+        if lacks_quorum():
+            with waiting_in_run(describe_quorum, lacks_quorum=not arrival.joins):
+                self.wait_until(lambda: is_over() or not lacks_quorum(), whom)
         with self.changed:
             if not is_host() or missing() or lacking() > 0:
                 return

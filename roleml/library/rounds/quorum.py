@@ -51,6 +51,8 @@ class Quorum:
         self.reached = False
         #: True if further clients can always be found, so that no round ends below `at_least`
         self.has_reserves = False
+        #: the time for which the round has had nobody to ask
+        self.stalled_s = 0.0
         #: adapts the round's `at_least` to the clients that remain after a removal
         self.replan: Callable[[], None] = lambda: None
 

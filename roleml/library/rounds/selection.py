@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -16,6 +18,8 @@ from roleml.library.rounds.quorum import Quorum
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.sums.grouped_sums import GroupedSums
 from roleml.shared.deadline import Deadline
+from roleml.shared.executors import waiting_in_run
+from roleml.shared.units import counted
 
 #: A function that draws clients. It gets the args of the service `select-client`, such as `count`.
 Selector = Callable[[Mapping[str, Any]], list[RoleInstanceID]]
@@ -32,9 +36,24 @@ def select_from_pool(
         RuntimeError: too many clients have failed.
         UnreachableQuorumError: the run has reached `max_seconds` while no client was available.
     """
+    with ExitStack() as stall:
+        return _select_or_wait(selector, quorum, logger, absences, stall, waits=waits)
+
+
+def _select_or_wait(
+    selector: Selector,
+    quorum: Quorum,
+    logger: logging.Logger,
+    absences: Absences,
+    stall: ExitStack,
+    *,
+    waits: bool,
+) -> list[RoleInstanceID]:
+    """Do the work of `select_from_pool`. Once the round lacks its quorum, `stall` keeps that visible."""
     deadline = Deadline()
     pool = quorum.pool
     this = quorum.total.round
+    is_stalled = False
     while True:
         arrivals = pool.arrivals
         quorum.late.add_to(quorum.total)
@@ -74,13 +93,38 @@ def select_from_pool(
             lacks_removed_clients = has_shrunk and len(done) < this.cohort.known
             if not lacks_removed_clients:
                 raise this.failure(len(pool.all())) from this.first_error
-        deadline.report(logger, "round %d is waiting for clients to return", this.shown)
+        if not (is_stalled or quorum.late.open.missing):  # a late client is an open call, which is visible
+            is_stalled = True
+            stall.enter_context(_stalled(quorum))
+        text = "round %d is waiting for clients to return: it needs %d, and %s"
+        deadline.report(logger, text, this.shown, max(this.cohort.at_least, 1), pool.describe_presence())
         needs_arrival = not (waits or quorum.late.open.missing) and pool.all() - done <= pool.away()
         if needs_arrival:
             absences.require_time_left(this.shown)
             absences.wait(this.shown, arrivals, this.waited_s + deadline.waited_s)
         else:
             pool.wait(arrivals)
+
+
+@contextmanager
+def _stalled(quorum: Quorum) -> Iterator[None]:
+    """Show within a block that a round lacks its quorum. Its earlier stalls count for the duration."""
+    stall = Deadline()
+    with waiting_in_run(partial(_describe_stall, quorum), quorum.stalled_s):
+        yield
+    quorum.stalled_s += stall.waited_s
+
+
+def _describe_stall(quorum: Quorum) -> str:
+    """Return the numbers and the remedy for a round that has nobody left to ask."""
+    this = quorum.total.round
+    needed = max(this.cohort.at_least, 1)
+    reason = quorum.pool.describe_need(this.shown, needed)
+    if this.failed:
+        reason += f", but {counted(len(this.failed), 'client')} failed"
+    if this.empty:
+        reason += f", but {counted(len(this.empty), 'client')} had no samples"
+    return f"{reason}; start one" if needed == 1 else f"{reason}; start more, or lower 'at_least'"
 
 
 def select_among_members(

@@ -10,6 +10,7 @@ from typing import Any, Literal
 
 import numpy as np
 
+from roleml.core.actor.activity import begin_progress, record_progress
 from roleml.core.actor.meter import Meter
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
@@ -120,6 +121,7 @@ class TreeServer(TableServer):
                 self.completely(self._begin)
             self._run, self._resumes, self._participants = uuid.uuid4().hex, False, []
             self.metrics.log(self._progress.rounds_done, steps=self.rounds, begins_rounds=True)
+            begin_progress(self, self._progress.rounds_done, self.rounds)
             self._rounds()
             done = self._progress.rounds_done
             best = self._choose_trees()
@@ -128,6 +130,7 @@ class TreeServer(TableServer):
             self.metrics.log(
                 done, **tested, **untested_values(self._missing_clients()), chosen_step=best.round + 1
             )
+            record_progress(self, done, tested)
             return {**of_part("validation", best.metrics), **tested, "round": best.round}
 
     def _choose_trees(self) -> Best:
@@ -180,6 +183,7 @@ class TreeServer(TableServer):
                 cost = {"seconds": reading.seconds, "bytes": reading.nbytes, **progress.totals()}
                 measured = {**of_part("validation", scores[0]), "participants": list(map(str, participants))}
                 self.metrics.log(progress.rounds_done, **measured, **cost)
+                record_progress(self, progress.rounds_done, measured)
                 meter.begin_round()
                 self.save_checkpoint()
             if complete or self.goal.reached(progress):

@@ -306,6 +306,30 @@ def test_a_group_waits_for_its_quorum(group: Group) -> None:
     assert sizes == [3, 3, 3]
 
 
+def test_a_group_says_that_it_lacks_its_quorum_which_is_a_stall_only_once_it_has_begun(group: Group) -> None:
+    gate = Gate()
+
+    def job(member: Member) -> None:
+        gate.pass_through()
+        member.barrier()
+
+    def waits_of_host() -> list[tuple[str, bool]]:
+        return [(each["reason"], each["lacks_quorum"]) for each in group.made["m0"].report().get("waits", ())]
+
+    reason = "the group needs 2 peers, and 1 of 2 peers are online; start more, or lower 'quorum'"
+    group.add("m0", Member(job, quorum=2), ["m1"])
+    first = group.begin("m0")
+    wait_until(lambda: any("'quorum'" in text and not is_stall for text, is_stall in waits_of_host()))
+    group.add("m1", Member(job, quorum=2), ["m0"])
+    group.begin("m1")
+    gate.entered()
+    gate.entered()
+    group.kill("m1")
+    gate.open()
+    wait_until(lambda: waits_of_host() == [(reason, True)])
+    first.cancel()
+
+
 def test_a_quorum_of_zero_is_refused() -> None:
     with pytest.raises(ValueError, match="quorum is 0; expected the number of peers that must be online"):
         PeerGroup(quorum=0)

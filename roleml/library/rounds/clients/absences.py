@@ -55,9 +55,10 @@ class Absences:
             return
         self._has_warned = True
         self._role.logger.warning(
-            "round %d has waited %.0f minutes for clients that are offline or very slow. To continue "
+            "round %d has waited %.0f minutes for clients that are offline or very slow (%s). To continue "
             "without them, set 'deadline_s' or 'enough', and remove 'wait_for_lost'. If most clients are "
             "offline, lower 'per_round' or 'at_least', and check how many clients a robust merger needs",
             shown_round,
             waited_s / 60,
+            self._clients.describe_presence(),
         )

@@ -20,7 +20,8 @@ from roleml.library.rounds.backend import BatchCall, Invocation, backend_of
 from roleml.library.rounds.transfers.sent_models import SentModels, is_loss
 from roleml.messaging.cancellation import current_cancellation
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import waiting
+from roleml.shared.executors import waiting, waiting_in_run
+from roleml.shared.units import counted, some_of
 from roleml.shared.waiting import poll_s, take_within
 
 #: the pause before an unreachable client is called again
@@ -186,12 +187,16 @@ class Answers:
         `needed` has no effect. Released programs may pass it.
         """
         self._send_whole_messages()
+        last_news_s = time.monotonic() if self._waits else 0.0
         while self._calls:
             if self._incomplete and not deadline.exhausted:  # or else the caller is likely to cancel them
                 self._send_whole_messages()
             wait_s = min([deadline.next_wait_s(), *self._timer_delays_s()])
+            wait = waiting()
+            if self._waits:
+                wait = waiting_in_run(self._describe_absence, time.monotonic() - last_news_s)
             try:
-                with waiting():
+                with wait:
                     client, news, at_s = take_within(self._arrived, wait_s)
             except queue.Empty:
                 now = time.monotonic()
@@ -210,6 +215,8 @@ class Answers:
             check_cancelled()  # if the waiting task is cancelled, so are the tasks that it has called
             if news is None:
                 return
+            if not self._lost:  # otherwise, this may only be the next call that has not reached its client
+                last_news_s = at_s
             if isinstance(news, str):
                 yield from self._handle_presence(client, news, at_s)
             elif isinstance(news, BatchCall):
@@ -217,6 +224,17 @@ class Answers:
             else:
                 yield from self._handle_ended_task(client, news, at_s)
             del news  # an answer may be large, and the next one far away
+
+    def _describe_absence(self) -> str:
+        """Return the reason for a wait in which only offline clients are missing, and otherwise ""."""
+        missing = set(self._calls)
+        if not missing or not missing <= self._known_away():
+            return ""
+        names = some_of(sorted(client.actor_name for client in missing))
+        return (
+            f"the task {self._channel} needs {counted(len(missing), 'more answer')}, from offline actors: "
+            f"{names}; start them, or set 'wait_for_lost: false'"
+        )
 
     def _send_whole_messages(self) -> None:
         """Repeat the open calls whose shortened messages were not enough."""

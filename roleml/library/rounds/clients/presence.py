@@ -6,6 +6,7 @@ import logging
 import math
 import threading
 import time
+from functools import partial
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
@@ -13,7 +14,8 @@ from roleml.core.role.channels import MemberChange
 from roleml.core.role.helpers import check_cancelled
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import waiting
+from roleml.shared.executors import waiting, waiting_in_run
+from roleml.shared.units import counted
 from roleml.shared.waiting import poll_s
 
 CLIENT = "client"
@@ -59,6 +61,17 @@ class Clients:
     def is_away(self, client: RoleInstanceID) -> bool:
         """Return True if the client is no longer a member, or its actor is offline or not started yet."""
         return client in self._away or (client[1] in self._former_roles and client not in self.all())
+
+    def describe_presence(self) -> str:
+        """Return a phrase such as "3 of 8 are online"."""
+        clients = self.all()
+        return describe_online(len(clients - self.away()), len(clients))
+
+    def describe_need(self, shown_round: int, needed: int) -> str:
+        """Return a phrase such as "round 124 needs 4 clients, and 3 of 8 are online"."""
+        return (
+            f"round {shown_round} needs {counted(needed, self._relationship)}, and {self.describe_presence()}"
+        )
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Mark a client as online or offline, given the change that a member handler has got."""
@@ -163,4 +176,19 @@ class Clients:
             else:
                 look_s = math.inf
             # each client that is missing has to arrive
-            self.wait(arrivals + wanted - there - 1, min(left_s, look_s, poll_s(LOOK_EVERY_S)))
+            reason = partial(self._describe_start, number)
+            with waiting_in_run(reason, deadline.waited_s, lacks_quorum=False):
+                self.wait(arrivals + wanted - there - 1, min(left_s, look_s, poll_s(LOOK_EVERY_S)))
+
+    def _describe_start(self, number: int | None) -> str:
+        """Return the reason for `wait_for`."""
+        kind, presence = self._relationship, self.describe_presence()
+        if number is None:
+            return f"the run gives its {kind}s {START_S:g} s to start, and {presence}"
+        remedy = "start one" if number == 1 else "start more, or lower 'min_clients'"
+        return f"the run needs {counted(number, kind)} to begin, and {presence}; {remedy}"
+
+
+def describe_online(online: int, members: int) -> str:
+    """Return a phrase such as "3 of 8 are online"."""
+    return f"{online} of {members} {'is' if online == 1 else 'are'} online"

@@ -45,6 +45,7 @@ CODES = {
     "run": "RML-B021",
     "routing": "RML-B022",
     "sandbox": "RML-B023",
+    "waits": "RML-B024",
 }
 
 
