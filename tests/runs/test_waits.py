@@ -329,7 +329,8 @@ def test_a_runs_process_at_a_hub_or_site_reports_neither_scores_nor_reasons(
     fleet.begin().result(DEADLINE_S)
     wait_until(
         lambda: any(
-            each.variables.copy().run(Context.active_context) is fleet.server.ctx for each in explained_waits()
+            each.variables.copy().run(Context.active_context) is fleet.server.ctx
+            for each in explained_waits()
         )
     )
     report = fleet.clients["a"].reports_of(["server"], DEADLINE_S)["server"]
