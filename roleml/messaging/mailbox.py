@@ -159,7 +159,7 @@ class Mailbox:
         return self._requests.all()
 
     def call(self, kind: Kind, source: Address, target: Address, channel: str, content: Any) -> Any:
-        """Send a request and wait for the answer. A local one is served in this thread.
+        """Send a request and wait for the answer. A local one is served in this thread, in a copied context.
 
         Raises:
             EncodeError: the content cannot be sent. Nothing was sent.
@@ -186,7 +186,8 @@ class Mailbox:
             scope = current_scope.get()
             if scope is None or current_purpose.get() == OBSERVING:  # else this thread's context is right
                 request = request._replace(cause=(scope, current_purpose.get()))
-        return self.server.run(request, self.server.accept[kind](request), _nothing)
+        job = self.server.accept[kind](request)
+        return contextvars.copy_context().run(self.server.run, request, job, _nothing)
 
     def submit(self, source: Address, target: Address, channel: str, content: Any, key: str = "") -> Pending:
         """Call one task. Returns as soon as the broker keeps it, or the target has taken it.

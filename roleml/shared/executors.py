@@ -6,7 +6,7 @@ thread whenever none is idle, and ends idle ones after a while. So waiting jobs 
 The ordered executor has a queue for each key, and one thread of the pool runs its jobs one after the other.
 If a job waits for something or takes long, another thread takes over the jobs behind it.
 
-Both know of waits through `waiting`.
+Both know of waits through `waiting`. Each job begins with an empty context of context variables.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager
+from contextvars import Context
 from functools import partial
 from types import BuiltinFunctionType
 from typing import Any
@@ -341,7 +342,7 @@ class ElasticPool:
         while worker.job is not None:
             job, worker.job = worker.job, None
             try:
-                job()
+                Context().run(job)
             except BaseException:  # even SystemExit: the next job needs this thread
                 logger.exception("a background job failed")
             del job  # its results may be large; do not hold them while idle
@@ -552,7 +553,7 @@ class OrderedExecutor:
         try:
             while (job := self._next(key, queue, me)) is not None:
                 try:
-                    job(started)
+                    Context().run(job, started)
                 except BaseException:  # even SystemExit: the next job needs this thread
                     logger.exception("a background job failed")
         finally:
