@@ -15,9 +15,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from importlib.machinery import ModuleSpec, PathFinder
-from importlib.util import cache_from_source
 from itertools import filterfalse
-from pathlib import Path
 from types import ModuleType
 
 from roleml.shared.forks import call_in_forks, renew_locks
@@ -30,7 +28,13 @@ from roleml.shared.module_files import (
     is_hidden,
     place_of,
     same_file,
-    version_of,
+)
+from roleml.shared.reimporting import (
+    ReusedModules,
+    changed_files,
+    delete_bytecode,
+    note_import,
+    watch_imports,
 )
 from roleml.shared.waiting import LOOK_S
 
@@ -41,6 +45,7 @@ _ALWAYS = {"__main__", "__mp_main__", "roleml"}
 #: Notified when an application is no longer in use. Its lock guards all that follows, and Python's table.
 _ended = threading.Condition()
 call_in_forks(lambda: renew_locks(sys.modules[__name__]))
+watch_imports()
 #: All applications of this process by their folders, so that each module is executed once.
 _known: dict[object, _Application] = {}
 _in_use: list[_Application] = []
@@ -60,7 +65,7 @@ def importing_from(folders: Iterable[str | os.PathLike[str]]) -> Iterator[None]:
 
     They take precedence over modules of the same names in other folders, even if those are imported already.
     Only modules of Python and of installed packages hide them, and a warning says so. If a file has changed
-    since it was imported, all modules in the folders are imported again.
+    since it was imported, all modules in the folders are imported again: see `ReusedModules`.
 
     Afterwards, Python's path and the modules of others are as before. The modules in the folders can still be
     imported by name, unless another module has that name.
@@ -141,8 +146,7 @@ class _Application:
         #: modules of others: those with the same names, and those that earlier applications have left
         self._set_aside: dict[str, ModuleType] = {}
         self._left: dict[str, ModuleType] = {}
-        #: The version of each module's file. A module that somebody reloads gets another spec.
-        self._versions: dict[str, tuple[ModuleSpec | None, object]] = {}
+        self._outdated = ReusedModules()
 
     def rival(self) -> _Application | None:
         """Return an application that is in use, and has other modules with the same names."""
@@ -162,10 +166,12 @@ class _Application:
         _index_new_modules()
         folders = _folders()
         self._modules |= _modules_in(self.homes, folders)
-        if changed := self._changed_files():
-            for file in changed:  # Python compares only its size and second, and might use the old code again
-                with suppress(OSError):
-                    Path(cache_from_source(file)).unlink()
+        for name in self._outdated.withdraw_unused():
+            self._modules.pop(name, None)
+        if changed := changed_files(self._modules):
+            for file in changed:
+                delete_bytecode(file)
+            self._outdated.add(self._modules)
             _take(self._modules)
             self._modules = {}
         elsewhere = {home for each in _known.values() if each not in _in_use for home in each.homes}
@@ -188,6 +194,7 @@ class _Application:
         sys.meta_path.remove(self)
         for folder in set(self._added).difference(*(other.folders for other in _in_use)):
             sys.path.remove(folder)
+        self._outdated.restore_unused()
         _index_new_modules()
         self._modules = _modules_in(self.homes, _folders())
         _take(name for name, it in self._modules.items() if name in self._set_aside or is_hidden(name, it))
@@ -205,7 +212,9 @@ class _Application:
             return None
         if spec.submodule_search_locations is not None:  # Python would search its whole path for other parts
             spec.submodule_search_locations = list(spec.submodule_search_locations)
-        self._versions[name] = spec, version_of(spec)
+        note_import(spec)
+        if target is None:
+            self._outdated.reuse_for(spec)
         if self.hidden and spec.origin is not None and spec.origin.endswith(".py"):
             for imported in imports_of(spec.origin):
                 warn_if_hiding(imported, spec.origin)
@@ -232,18 +241,6 @@ class _Application:
 
     def _owns(self, module: ModuleType) -> bool:
         return folder_of(module) in self.homes
-
-    def _changed_files(self) -> list[str]:
-        """Return the files that have changed since their modules were imported."""
-        changed = []
-        for name, module in self._modules.items():
-            spec = module.__spec__
-            known, version = self._versions.get(name, (None, None))
-            if spec is None or known is not spec:  # somebody else has imported it
-                self._versions[name] = spec, version_of(spec)
-            elif version != version_of(spec) and spec.origin is not None:
-                changed.append(spec.origin)
-        return changed
 
 
 def _top(name: str) -> str:

@@ -1,4 +1,4 @@
-"""The files of Python's modules: where they lie, whether they have changed, and what they import."""
+"""The files of Python's modules: where they lie, and what they import."""
 
 from __future__ import annotations
 
@@ -41,13 +41,6 @@ def same_file(file: str | None, other: str | None) -> bool:
     return os.path.realpath(file or "") == os.path.realpath(other or "")
 
 
-def version_of(spec: ModuleSpec | None) -> object:
-    with suppress(OSError, TypeError):  # it has no file
-        status = os.stat(spec.origin)  # type: ignore[union-attr, arg-type]
-        return status.st_mtime_ns, status.st_size
-    return None
-
-
 def files_in(folder: str) -> list[str]:
     with suppress(OSError):  # Python ignores such folders, too
         return os.listdir(folder)
@@ -66,11 +59,14 @@ def installed_at(top: str) -> str | None:
         return "built into Python"
     spec = PathFinder.find_spec(top)
     for file in (getattr(sys.modules.get(top), "__file__", None), spec.origin if spec else None):
-        if file and (
-            top == "roleml" or file.startswith(_PYTHON) or "site-packages" in file or "dist-packages" in file
-        ):
+        if file and (top == "roleml" or is_installed(file)):
             return str(file)
     return None
+
+
+def is_installed(path: str) -> bool:
+    """Return True for a file or folder of Python or of an installed package."""
+    return path.startswith(_PYTHON) or "site-packages" in path or "dist-packages" in path
 
 
 @lru_cache(maxsize=1024)

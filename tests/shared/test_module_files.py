@@ -15,13 +15,12 @@ from roleml.shared.module_files import (
     imports_of,
     installed_at,
     place_of,
-    version_of,
 )
 
 
 def test_a_package_without_a_file_is_known_by_its_folders(tmp_path: Path) -> None:
     spec = ModuleSpec("a", None)
-    assert (place_of(spec), has_source(spec), version_of(spec)) == ([], False, None)
+    assert (place_of(spec), has_source(spec)) == ([], False)
     spec.submodule_search_locations = [str(tmp_path / "missing"), str(tmp_path)]
     (tmp_path / "data.csv").touch()
     assert (place_of(spec), has_source(spec)) == (spec.submodule_search_locations, False)
