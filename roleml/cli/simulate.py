@@ -69,6 +69,7 @@ def register(commands: Any) -> None:
     add("--devices", metavar="FILE", help="YAML file with device profiles; overrides the configuration")
     add_clock(parser)
     add_start_times(parser)
+    add_strict(parser)
     add_simulation_broker(parser)
     add(
         "-w",
@@ -130,6 +131,15 @@ def add_start_times(parser: argparse.ArgumentParser) -> None:
         type=positive,
         metavar="SECONDS",
         help="start the actors at random times within this time, which the seed draws (default: in order)",
+    )
+
+
+def add_strict(parser: argparse.ArgumentParser) -> None:
+    """Add the option `--strict`."""
+    parser.add_argument(
+        "--strict",
+        action="store_true",
+        help="fail a run in which an event handler, a member handler or an unread task has failed",
     )
 
 

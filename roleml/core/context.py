@@ -20,7 +20,7 @@ from roleml.messaging.codec import register_named_tuple
 from roleml.shared.collections.frozen import OrderedFrozenSet
 from roleml.shared.collections.observable import ObservableTable
 from roleml.shared.errors import RoleMLError
-from roleml.shared.suggestions import did_you_mean
+from roleml.shared.suggestions import did_you_mean, nearest
 
 logger = logging.getLogger(__name__)
 
@@ -212,6 +212,16 @@ RelationshipChange = Literal["add", "remove"]
 RelationshipListener = Callable[[str, RelationshipChange, tuple[RoleInstanceID, ...]], Any]
 
 _NOBODY: AbstractSet[RoleInstanceID] = frozenset()
+#: A relationship may be absent on purpose, so only a very similar name suggests a spelling mistake.
+_LIKENESS = 0.8
+
+
+def similar_relationship(name: str, known: Iterable[str]) -> str | None:
+    """Return the relationship of which an unknown name seems to be a misspelling, or None."""
+    stem = name.rstrip(string.digits)
+    is_numbered = stem != name  # such as `group2`, which is no misspelling of `group1`
+    candidates = [each for each in known if not (is_numbered and each.rstrip(string.digits) == stem)]
+    return nearest(name, candidates, likeness=_LIKENESS)
 
 
 class Relationships(ObservableTable[RelationshipListener]):
@@ -223,15 +233,21 @@ class Relationships(ObservableTable[RelationshipListener]):
     Listeners are called as `listener(name, 'add' | 'remove', instances)`: once for every name of the
     relationship, beginning with the name used in the call. `instances` are those passed to the call, whether
     or not they were members before.
+
+    An unknown relationship has no members. Asking for them logs one warning if a similar name exists.
     """
 
     def __init__(
         self,
         initial: Mapping[str, Iterable[RoleInstanceIDTuple]] | None = None,
         initial_links: Mapping[str, str] | None = None,
+        *,
+        actor_name: str = "",
     ) -> None:
         """Create the table. Links (alias to original) are made in order, after the relationships."""
         super().__init__()
+        self._actor_name = actor_name
+        self._misspelt_names: tuple[str, ...] = ()
         # The members of each relationship under its own name, in the order added (the dict serves as an
         # ordered set). For each alias, the name it was linked to, which may be an alias, too. Every look-up
         # follows the chain of aliases, so a later link also applies to all earlier names.
@@ -273,6 +289,13 @@ class Relationships(ObservableTable[RelationshipListener]):
 
         `random.sample(view, k)` works, and chooses the same members with the same seed.
         """
+        members = self.optional_members(name)
+        if not members:
+            self._warn_if_misspelt(name)
+        return members
+
+    def optional_members(self, name: str) -> OrderedFrozenSet[RoleInstanceID]:
+        """Work like `get_relationship_view`, but never warn of a similar name."""
         with self._lock:
             own = self._resolve(name)
             members = self._members.get(own)
@@ -292,9 +315,27 @@ class Relationships(ObservableTable[RelationshipListener]):
         """
         with self._lock:
             own = self._resolve(name)
-            if own not in self._members:
-                return _NOBODY
-            return self._changeable_members(own).keys()
+            if own in self._members:
+                return self._changeable_members(own).keys()
+        self._warn_if_misspelt(name)
+        return _NOBODY
+
+    def _warn_if_misspelt(self, name: object) -> None:
+        """Log a warning, once, if there is no relationship of this name, but one with a similar name."""
+        with self._lock:
+            known = [*self._members, *self._links]
+            if not isinstance(name, str) or name in known or name in self._misspelt_names:
+                return
+            similar = similar_relationship(name, known)
+            if similar is None:
+                return
+            self._misspelt_names += (name,)
+        logger.warning(
+            "a role asks for the relationship %r, which %s does not have; did you mean %r?",
+            name,
+            f"actor {self._actor_name}" if self._actor_name else "its actor",
+            similar,
+        )
 
     def _changeable_members(self, own_name: str) -> dict[RoleInstanceID, None]:
         """Return the dict with a relationship's members. Create it if it is missing, or only a snapshot."""
@@ -307,7 +348,12 @@ class Relationships(ObservableTable[RelationshipListener]):
 
     def instance_belongs_to_relationship(self, instance: RoleInstanceIDTuple, name: str) -> bool:
         with self._lock:
-            return instance in self._members.get(self._resolve(name), ())
+            members = self._members.get(self._resolve(name))
+            if members is not None:
+                return instance in members
+        if name != "manager":  # the runtime asks every actor for this one
+            self._warn_if_misspelt(name)
+        return False
 
     def link_relationship(self, alias: str, original: str) -> None:
         """Make `alias` another name of `original`, which is created if missing.
@@ -366,7 +412,7 @@ class Relationships(ObservableTable[RelationshipListener]):
     def all_relationships(self) -> Mapping[str, OrderedFrozenSet[RoleInstanceID]]:
         """Return a snapshot of the whole table, in which an alias is listed like a relationship."""
         with self._lock:
-            return {name: self.get_relationship_view(name) for name in [*self._members, *self._links]}
+            return {name: self.optional_members(name) for name in [*self._members, *self._links]}
 
     def _resolve(self, name: str) -> str:
         while name in self._links:
@@ -459,7 +505,9 @@ class Context(NamedTuple):
             src=source,
             seed=effective_seed,
             contacts=Contacts(*(initial_contacts or ())),
-            relationships=Relationships(initial_relationships, initial_relationship_links),
+            relationships=Relationships(
+                initial_relationships, initial_relationship_links, actor_name=profile.name
+            ),
             handwaves=list(initial_handwaves or ()),
             profile=profile,
             seeded=seed != -1,

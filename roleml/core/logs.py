@@ -7,14 +7,15 @@ import logging
 import os
 import re
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from datetime import datetime, timezone
 from functools import cache
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
 from typing import Literal
 
-from roleml.core.context import Context
+from roleml.core.context import Context, ambient_context
 from roleml.shared.files_in_use import is_in_use
 from roleml.shared.printable import encodable, printable
 from roleml.shared.suggestions import did_you_mean
@@ -50,14 +51,37 @@ _LEVELS = {
 LogFormat = Literal["text", "json"]
 
 _FORMATS: dict[str, str] = {
-    "single": "%(asctime)s %(levelname)7s | [%(name)s] %(message)s",
-    "shared": "%(asctime)s %(levelname)7s - %(processName)20s | [%(name)s] %(message)s",
+    "single": "%(asctime)s %(levelname)7s | %(actor_prefix)s[%(name)s] %(message)s",
+    "shared": "%(asctime)s %(levelname)7s - %(processName)20s | %(actor_prefix)s[%(name)s] %(message)s",
 }
 _LEVEL_IN_LINE = re.compile(rf"[0-9-]+ [0-9:,]+ +({'|'.join(_LEVELS)}) [|-] ")
 
 
+#: an entry for each open block of `naming_actors_on_console`
+_naming_blocks: list[None] = []
+
+
+@contextmanager
+def naming_actors_on_console() -> Iterator[None]:
+    """Let each line of the console's text format name the actor whose code has logged it, in all threads."""
+    _naming_blocks.append(None)
+    try:
+        yield
+    finally:
+        _naming_blocks.pop()
+
+
 class _TextFormatter(logging.Formatter):
     """Text format. Lines after the first are indented, so that logged text cannot forge a record."""
+
+    def __init__(self, line_format: str, *, is_console: bool) -> None:
+        super().__init__(line_format)
+        self._is_console = is_console
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # the name in the standard library
+        context = ambient_context.get() if self._is_console and _naming_blocks else None
+        record.actor_prefix = "" if context is None else f"{context.profile.name} "
+        return super().formatMessage(record)
 
     def format(self, record: logging.LogRecord) -> str:
         return printable(super().format(record) + frames_of(record), indent="    ")
@@ -109,8 +133,10 @@ def active_actor() -> str | None:
 
 
 @cache
-def _formatter(console_type: str, log_format: str) -> logging.Formatter:
-    return _JSONFormatter() if log_format == "json" else _TextFormatter(_FORMATS[console_type])
+def _formatter(console_type: str, log_format: str, *, is_console: bool = False) -> logging.Formatter:
+    if log_format == "json":
+        return _JSONFormatter()
+    return _TextFormatter(_FORMATS[console_type], is_console=is_console)
 
 
 class Sink(logging.Handler):
@@ -292,7 +318,7 @@ def configure_logging(
     if logged_warnings not in root.handlers:
         root.addHandler(logged_warnings)
     console.setLevel(_effective(console_level, debug))
-    console.setFormatter(_formatter(console_type, log_format))
+    console.setFormatter(_formatter(console_type, log_format, is_console=True))
 
     _close_file(actor_name)
     level = _effective(file_level, debug)

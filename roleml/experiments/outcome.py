@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import Any
 
 from roleml.experiments.notebook import run_as_html
+from roleml.experiments.unfinished import first_failures
 from roleml.library.recorder.entries import TOTAL_BYTES, is_client_count
 from roleml.messaging.stats import Sent
 from roleml.runs.json_values import plain
@@ -54,6 +55,9 @@ class Outcome:
     real_seconds: float | None = None
     #: how many local workers ran, and why they were not forked; empty if the run has asked for none
     workers_note: str = ""
+    #: A text for each event handler, member handler, callback and unread task that has failed.
+    #: Cancellations and simulated crashes do not count.
+    failures: Sequence[str] = ()
 
     @property
     def took(self) -> str:
@@ -92,13 +96,15 @@ class Outcome:
             del content["real_seconds"]
         if not self.workers_note:
             del content["workers_note"]
+        if not self.failures:
+            del content["failures"]
         try:
             return json.dumps(content, default=str)
         except TypeError:  # the result has keys that JSON does not allow
             return json.dumps(plain(content))
 
     def summary(self) -> str:
-        """Return a few lines for the console: duration, traffic, the result, and the first warnings."""
+        """Return a few lines for the console: duration, traffic, result, failures and the first warnings."""
         nbytes = self.total_bytes
         if (nbytes) is None:
             learning = ""
@@ -134,6 +140,7 @@ class Outcome:
             lines.append(printable(f"workers: {self.workers_note}"))
         if self.why_separate:
             lines.append(printable(f"each client was a separate actor, since {self.why_separate}"))
+        lines += [f"failure: {printable(text, indent='  ')}" for text in first_failures(self.failures)]
         lines += [f"warning: {printable(text)}" for text in self.warnings[:MOST_WARNINGS]]
         left = len(self.warnings) - MOST_WARNINGS
         if left > 0:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from roleml.experiments.configs import CONDUCTOR, MANAGER
@@ -21,6 +21,8 @@ Wait = Callable[[Collection[tuple[str, str]]], object]
 
 #: The time for work to end after the last command.
 GRACE_S = 1.0
+#: The number of failed handlers that a summary or an error names.
+MOST_SHOWN_FAILURES = 20
 #: The pause between two questions is a tenth of the time so far, within these limits.
 _SHORTEST_PAUSE_S = 0.01
 _LONGEST_PAUSE_S = 1.0
@@ -28,7 +30,7 @@ _IF_ENDLESS = ". If run() only returns at stop(), give the experiment a command 
 
 
 class RunEndedError(RoleMLError, RuntimeError):
-    """``run()`` of a role raised an error."""
+    """``run()`` of a role raised an error, or in a strict run a handler whose error nobody has read."""
 
     code = "RML-D003"
 
@@ -135,6 +137,18 @@ def check_finished(reports: Mapping[str, Any]) -> None:
             "for it with result()",
             some_of(tasks),
         )
+
+
+def first_failures(failures: Sequence[str]) -> list[str]:
+    """Return the texts of `Outcome.failures` to show. A thousand clients may all fail in the same way."""
+    left = len(failures) - MOST_SHOWN_FAILURES
+    return [*failures[:MOST_SHOWN_FAILURES], *([f"and {left} more in the log"] if left > 0 else [])]
+
+
+def require_no_failures(failures: Sequence[str]) -> None:
+    """Raise RunEndedError for the `Outcome.failures` of a strict run, if there are any."""
+    if failures:
+        raise RunEndedError("\n".join(first_failures(failures)))
 
 
 def _run_states(reports: Mapping[str, Any]) -> list[_RunState]:

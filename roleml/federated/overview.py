@@ -27,6 +27,7 @@ from roleml.experiments.short_form.looking.models import trial_of
 from roleml.experiments.short_form.looking.stack import suggested_stack
 from roleml.experiments.short_form.looking.task_choice import task_notes
 from roleml.experiments.short_form.looking.tested_model import tested_model
+from roleml.experiments.unfinished import first_failures
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
 from roleml.federated.series_files import SeriesFiles
@@ -578,6 +579,7 @@ class Overview:
                 f"each client was simulated as a separate actor (node), since {outcome.why_separate}; that "
                 "takes longer, but does not affect the results",
             )
+        yield from (("failure", text) for text in first_failures(outcome.failures))
         shown = {*self._printed_warnings, *(() if _is_slow(outcome) else self.warnings_on_screen)}
         new_warnings = [text for text in outcome.warnings if text not in shown]
         yield from (("warning", text) for text in new_warnings[:5])

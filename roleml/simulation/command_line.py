@@ -86,6 +86,7 @@ def launch(
     processes: bool,
     on_progress: OnProgress | None,
     say: Callable[[str], object],
+    strict: bool = False,
 ) -> Outcome:
     """Simulate an experiment; with `processes`, each actor has its own. See `simulation.run` for errors.
 
@@ -98,7 +99,12 @@ def launch(
         actors_at_broker = [(config, broker) for config in experiment.complete_configs().values()]
     with RunTasks(actors_at_broker, say):
         if processes:
-            return run_apart(experiment, broker or "embedded://", run, on_progress)
+            return run_apart(experiment, broker or "embedded://", run, on_progress, strict=strict)
         return entry_point.run(
-            experiment, broker=broker or None, record=run, on_progress=on_progress, keep_metrics=False
+            experiment,
+            broker=broker or None,
+            record=run,
+            on_progress=on_progress,
+            keep_metrics=False,
+            strict=strict,
         )

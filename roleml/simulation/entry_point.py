@@ -13,7 +13,7 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.lifecycle import as_run
 from roleml.experiments.notebook import in_notebook, progress_in_notebook
 from roleml.experiments.outcome import Outcome, total
-from roleml.experiments.unfinished import RunEndedError
+from roleml.experiments.unfinished import RunEndedError, require_no_failures
 from roleml.experiments.validation import require_closed
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import Record
@@ -47,6 +47,7 @@ def run(
     workers: int | Literal["auto"] | None = None,
     keep_metrics: bool = True,
     verbose: bool = False,
+    strict: bool = False,
 ) -> Outcome:
     """Run an experiment in this process and its workers, and stop all actors.
 
@@ -62,10 +63,13 @@ def run(
     "auto" chooses the number for this machine. The default is that of the experiment.
     With `clock: virtual`, all actors run in one new process.
 
+    The outcome's ``failures`` are those that no caller has got, such as the error of an event handler. With
+    ``strict``, they fail the run at its end.
+
     Raises:
         ConfigError: there are errors in the configuration, or in a file or class that it names.
         CommandError, CheckpointError: see `begin_run`.
-        RunEndedError: ``run()`` of a role raised an error.
+        RunEndedError: ``run()`` of a role raised an error, or a ``strict`` run has failures.
         DeadlockError, VirtualClockError: with the virtual clock, the run cannot end, or leaves the clock.
         WorkerEndedError: a worker process ended too early.
         OSError: a worker process cannot be created, or the record or an element cannot be written.
@@ -77,7 +81,12 @@ def run(
     require_process_support(experiment)
     require_clock(experiment, broker)
     simulate = partial(
-        _simulate, broker=broker, on_progress=on_progress, keep_metrics=keep_metrics, verbose=verbose
+        _simulate,
+        broker=broker,
+        on_progress=on_progress,
+        keep_metrics=keep_metrics,
+        verbose=verbose,
+        strict=strict,
     )
     return as_run(experiment, record, simulate)
 
@@ -90,6 +99,7 @@ def _simulate(
     on_progress: OnProgress | None,
     keep_metrics: bool,
     verbose: bool,
+    strict: bool,
 ) -> Outcome:
     """Choose logging, display and workers for a validated experiment, and run its actors on its clock."""
     if broker is None and record is None:
@@ -98,9 +108,21 @@ def _simulate(
         experiment = experiment.with_defaults(log_console_level="WARNING" if on_progress else "CRITICAL")
     on_progress = on_progress or progress_in_notebook()
     if experiment.clock == "virtual":
-        return run_virtually(experiment, record, on_progress=on_progress, keep_metrics=keep_metrics)
+        outcome = run_virtually(experiment, record, on_progress=on_progress, keep_metrics=keep_metrics)
+    else:
+        written = Record(record, on_progress=on_progress)
+        outcome = _run_in_real_time(experiment, written, broker, keep_metrics=keep_metrics, strict=strict)
+    if strict:
+        require_no_failures(outcome.failures)
+    return outcome
+
+
+def _run_in_real_time(
+    experiment: Experiment, record: Record, broker: str | None, *, keep_metrics: bool, strict: bool
+) -> Outcome:
+    """Choose the number of workers, and run the actors in them and in this process."""
     experiment, why_one_worker = resolve_auto_workers(experiment)
-    outcome = execute(experiment, Record(record, on_progress=on_progress), broker, keep_metrics=keep_metrics)
+    outcome = execute(experiment, record, broker, keep_metrics=keep_metrics, strict=strict)
     if experiment.footprint.params_bytes >= LARGE_BYTES:
         gc.collect()  # the stopped actors refer to each other, and to their models
         return_freed_memory()

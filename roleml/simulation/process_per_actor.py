@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -14,17 +14,19 @@ from itertools import chain
 from pathlib import Path
 from typing import cast
 
-from roleml.core.actor.actor import Actor
+from roleml.core.actor.actor import Actor, failures_of
+from roleml.core.actor.failures import FailureReport, HandlerFailure, unnoticed_failures
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.builders.keys import ActorBootstrapSpec
 from roleml.core.context import RoleInstanceID
+from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.core.logs import logged_warnings
 from roleml.core.role.types import ErrorHandlingStrategy
 from roleml.experiments.commands import conduct, conductor_of
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.lifecycle import as_run
 from roleml.experiments.outcome import Outcome, total
-from roleml.experiments.unfinished import RunEndedError
+from roleml.experiments.unfinished import RunEndedError, require_no_failures
 from roleml.hosting.foreground import when_all_returned
 from roleml.hosting.session import running_apart
 from roleml.library.conductor.base import Conductor
@@ -44,6 +46,8 @@ def run_apart(
     broker: str,
     record: Path | Run | None = None,
     on_progress: OnProgress | None = None,
+    *,
+    strict: bool = False,
 ) -> Outcome:
     """Run an experiment over a broker that connects processes, and stop all processes at the end.
 
@@ -55,7 +59,8 @@ def run_apart(
         Exception: the errors of `roleml.simulation.entry_point.run`.
     """
     require_separable(experiment)
-    return as_run(experiment, record, partial(execute_in_processes, broker=broker, on_progress=on_progress))
+    execute = partial(execute_in_processes, broker=broker, on_progress=on_progress, strict=strict)
+    return as_run(experiment, record, execute)
 
 
 def require_separable(experiment: Experiment) -> None:
@@ -104,6 +109,7 @@ def execute_in_processes(
     broker: str,
     on_progress: OnProgress | None,
     report: Callable[[str], object] = lambda line: sys.stderr.write(f"{line}\n"),
+    strict: bool = False,
 ) -> Outcome:
     """Run each actor of a prepared experiment in its own process, and the actor `conductor` in this one.
 
@@ -113,6 +119,7 @@ def execute_in_processes(
     Args:
         record: the folder in which the run is recorded, if any.
         report: gets a line for each process that ends.
+        strict: see `roleml.simulation.run`.
 
     Raises:
         EndedTooEarlyError: one of the actors could not start.
@@ -171,7 +178,23 @@ def execute_in_processes(
             sent = finish_recording()
             roles = sum(len(config["roles"]) for config in configs)
             outcome = Outcome(None, seconds, len(names), roles, sent.nbytes, sent.messages)
-        return replace(outcome, warnings=list(dict.fromkeys(chain(logged_warnings.texts(), actor_warnings))))
+        failures = tuple(map(str, _ask_for_failures(actor, conductor, names, strict=strict)))
+        if strict:
+            require_no_failures(failures)
+        warnings = list(dict.fromkeys(chain(logged_warnings.texts(), actor_warnings)))
+        return replace(outcome, warnings=warnings, failures=failures)
+
+
+def _ask_for_failures(
+    actor: Actor, conductor: Conductor, names: Iterable[str], *, strict: bool
+) -> list[HandlerFailure]:
+    """Return the unnoticed failures of all actors. A `strict` run lets running handlers finish first."""
+    others = [RoleInstanceID(name, NATIVE_ROLE_NAME) for name in names if name != CONDUCTOR]
+    args = {"wait_s": STOP_TIMEOUT_S if strict else 0.0}
+    on_error = ErrorHandlingStrategy.RAISE_FIRST if strict else ErrorHandlingStrategy.KEEP
+    answers = conductor.call_group(others, "get-failures", args, on_error=on_error)
+    reports = [failures_of(actor).report(), *(each for _, each in answers if isinstance(each, FailureReport))]
+    return unnoticed_failures(reports, reports)
 
 
 def _wait_for_conductor(conductor: Conductor, errors_by_role: Future[dict[str, BaseException]]) -> float:

@@ -4,6 +4,7 @@ import contextvars
 import os
 import pickle
 import random
+import re
 import sys
 import threading
 from collections.abc import Iterator
@@ -513,3 +514,27 @@ def test_a_thread_sees_the_context_only_in_a_copy_of_the_variables(tmp_path: Pat
             thread.join(10)
     assert seen["plain"] is second
     assert seen["copied"] is first
+
+
+@pytest.mark.parametrize(
+    "ask",
+    [
+        Relationships.get_relationship,
+        Relationships.get_relationship_view,
+        Relationships.get_relationship_unsafe,
+        lambda table, name: table.instance_belongs_to_relationship(("a", "b"), name),
+    ],
+)
+def test_asking_for_a_misspelt_relationship_warns_once(ask, caplog: pytest.LogCaptureFixture) -> None:
+    member = [("a", "b")]
+    known = {"clients": member, "group1": member, "peer": [], "peers": member, "neighbour": member}
+    table = Relationships(known, {"trainers": "clients"}, actor_name="server")
+    for name in ("client", "client", "trainer", "Neighbor", "group2", "peer", "parent", "clients"):
+        ask(table, name)
+    table.optional_members("cleints")
+    pattern = r"relationship '(\w+)', which actor server does not have; did you mean '(\w+)'"
+    assert re.findall(pattern, caplog.text) == [
+        ("client", "clients"),
+        ("trainer", "trainers"),
+        ("Neighbor", "neighbour"),
+    ]

@@ -7,13 +7,14 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, can_plot, require_plots, setting
 from roleml.cli.compare.command import add_output, check_output, show
 from roleml.cli.launch import chosen_broker
-from roleml.cli.simulate import add_clock, add_start_times
+from roleml.cli.simulate import add_clock, add_start_times, add_strict
 from roleml.cli.watching import add_tracking
 from roleml.runs.folder import CODE, LOG, RUNS, holds_run
 from roleml.shared.files_in_use import delete_file
@@ -25,6 +26,7 @@ from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
+    from roleml.simulation.sweep.faults import Fault
     from roleml.simulation.sweep.options import SweepOptions
     from roleml.simulation.sweep.plan import PlannedRun
     from roleml.simulation.sweep.ranking import EarlyEnd
@@ -102,6 +104,7 @@ def register(commands: Any) -> None:
     )
     add_clock(parser)
     add_start_times(parser)
+    add_strict(parser)
     add(
         "-c",
         "--command",
@@ -149,7 +152,7 @@ def run(arguments: argparse.Namespace) -> int:
     options = read_sweep(find_config(arguments.config))
     refuse_test_metric(options.metric)
     check_output(arguments)
-    runs = plan(arguments, options)
+    runs = [replace(each, is_strict=arguments.strict) for each in plan(arguments, options)]
     is_search = all(each.is_virtual for each in runs)
     if not is_search or arguments.plot or arguments.x_axes:
         require_plots()
@@ -163,7 +166,8 @@ def run(arguments: argparse.Namespace) -> int:
     open_runs = []
     for each in runs:
         is_settled = each.done or (early and (each.ended_early or early.skips(each)))
-        if arguments.again or each in outdated or not is_settled:
+        may_fail_now = each.is_strict and each.done and each.failures != []
+        if arguments.again or each in outdated or not is_settled or may_fail_now:
             open_runs.append(each)
         elif each.done:
             each.save_options()  # this sweep may have another order
@@ -185,6 +189,8 @@ def run(arguments: argparse.Namespace) -> int:
     finally:  # a wrong name of a metric must not hide the faults
         if is_search:
             list_faults(runs, failed)
+        else:
+            list_failed_handlers(runs)
     return 1 if failed else 0
 
 
@@ -219,21 +225,46 @@ def list_faults(runs: list[PlannedRun], failed: list[PlannedRun]) -> None:
     from roleml.simulation.sweep.faults import FAILED, complete_list, faults_of, short_list
 
     file = runs[0].folder.parent / FAILED
-    if not failed:
+    handler_faults = list_failed_handlers(runs)
+    if not failed and not handler_faults:
         delete_file(file)
-        print(
-            f"no fault in {counted(sum(each.done for each in runs), 'run')}; a sweep cannot find races "
-            "between two blocking points, or RabbitMQ faults"
-        )
+        print(_verdict_without_faults([each for each in runs if each.done]))
         return
     folders = {each.folder for each in failed}
     faults = faults_of(each for each in runs if each.folder in folders)
-    print(f"\n{short_list(faults)}", flush=True)
+    if faults:
+        print(f"\n{short_list(faults)}", flush=True)
     try:
-        replace_text(file, complete_list(faults))
+        replace_text(file, complete_list([*faults, *handler_faults]))
     except OSError as error:
         raise CommandError(f"{file} cannot be written: {error.strerror}") from error
-    print(f"{len(failed)} of {counted(len(runs), 'run')} failed; {file} has the command for each")
+    count = f"{len(failed)} of {counted(len(runs), 'run')} failed; " if failed else ""
+    print(f"{count}{file} has the command for each")
+
+
+def list_failed_handlers(runs: list[PlannedRun]) -> list[Fault]:
+    """Print and return the failures of handlers that nobody has noticed in the complete runs."""
+    from roleml.simulation.sweep.faults import handler_faults_of, short_list
+
+    faults = handler_faults_of(each for each in runs if each.done)
+    if faults:
+        affected = {each.folder for fault in faults for each in fault.runs}
+        print(f"\n{short_list(faults)}")
+        print(f"a handler failed in {len(affected)} of {counted(len(runs), 'run')}; --strict fails such runs")
+    return faults
+
+
+def _verdict_without_faults(complete: list[PlannedRun]) -> str:
+    unchecked = sum(each.failures is None for each in complete)
+    if unchecked:
+        return (
+            f"no run failed, but an earlier version of RoleML did not record the failed handlers of "
+            f"{counted(unchecked, 'run')}; --again repeats them"
+        )
+    return (
+        f"no fault in {counted(len(complete), 'run')}; a sweep cannot find races between two blocking "
+        "points, or RabbitMQ faults"
+    )
 
 
 def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRun]:

@@ -14,6 +14,7 @@ from roleml.core.actor.callers import Callers
 from roleml.core.actor.calls import Invocation
 from roleml.core.actor.elements import ElementInstance
 from roleml.core.actor.event_subscribers import Handler
+from roleml.core.actor.failures import FailureReport, Failures
 from roleml.core.actor.group.calls import GroupMode
 from roleml.core.actor.native import NATIVE_ROLE_NAME, NativeRole
 from roleml.core.actor.parts import make_mailbox, wire
@@ -500,6 +501,7 @@ class BaseActor:
             StatusError: the caller is a handler of this actor.
         """
         self._shutdown.killed = True
+        self._parts.failures.close()
         self._parts.checkpoints.close()
         self._mailbox.server.abandon()
         local_tasks = [pending.work for pending in self._mailbox.unanswered if pending.work is not None]
@@ -663,6 +665,16 @@ class Actor(BaseActor):
             super().start()
             self.native_role.begin()
 
+    def _report_failures(self, wait_s: float) -> FailureReport:
+        """Let the handlers of all other roles finish for at most `wait_s`, and report their failures."""
+        if wait_s:
+            deadline = Deadline(wait_s)
+            self._parts.events.await_handlers(deadline)
+            for name, control in list(self.role_status_manager.ctrls.items()):
+                if name != NATIVE_ROLE_NAME:
+                    control.await_executions(deadline)
+        return self._parts.failures.report()
+
     def _before_stop(self) -> None:
         self.native_role.end()
 
@@ -680,6 +692,11 @@ def is_simulated(role: Role) -> bool:
 def when_pickled(actor: BaseActor, listener: Callable[[Envelope, Body], object]) -> None:
     """Call ``listener(envelope, body)`` whenever an actor sends a pickle. Simulations warn of those."""
     actor._mailbox.on_pickle(listener)
+
+
+def failures_of(actor: BaseActor) -> Failures:
+    """Return an actor's record of the failures that no caller gets."""
+    return actor._parts.failures
 
 
 def unwritten(actor: BaseActor) -> list[str]:

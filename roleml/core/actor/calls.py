@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from roleml.core.actor.error_translation import at_caller
+from roleml.core.actor.failures import Failures
 from roleml.core.actor.incoming_calls import PARAMETERS, not_a_message_error
 from roleml.core.actor.starting import WAIT_KEY, Starting, is_member
 from roleml.core.context import Context, RoleInstanceID, as_instance
@@ -35,18 +36,20 @@ message_logger = logging.getLogger("roleml.managers.service")
 class Invocation(TaskInvocation):
     """An accepted task call. See :class:`~roleml.core.role.types.TaskInvocation`.
 
-    If it is garbage-collected before anybody has waited for the outcome, a failure is logged.
+    If it is garbage-collected before anybody has read the outcome, a failure is logged.
     """
 
-    def __init__(self, pending: Pending, mailbox: Mailbox, ctx: Context) -> None:
+    def __init__(self, pending: Pending, mailbox: Mailbox, ctx: Context, failures: Failures) -> None:
         self._pending = pending
         self._mailbox = mailbox
         self._ctx = ctx
-        self._asked = False
+        self._failures = failures
+        failures.unread[pending] = None
 
     def __del__(self) -> None:
-        if not self._asked:
-            self._mailbox.when_done(self._pending, partial(_log_failure, self._pending, self._ctx))
+        if self._pending in self._failures.unread:
+            record = partial(_record_unread, self._pending, self._ctx, self._failures)
+            self._mailbox.when_done(self._pending, record)
 
     def __repr__(self) -> str:
         return f"<task {self._pending}, {'done' if self._pending.done else 'running'}>"
@@ -80,27 +83,33 @@ class Invocation(TaskInvocation):
         self._mailbox.when_done(self._pending, callback)
 
     def cancel(self) -> bool:
-        self._asked = True  # after cancelling, the outcome does not matter
+        self._failures.unread.pop(self._pending, None)  # after cancelling, the outcome does not matter
         return self._mailbox.cancel(self._pending)
 
     def _wait(self, timeout: float | None) -> None:
-        self._asked = True  # even if the timeout passes first
         if not self._pending.wait(timeout):
             raise TaskResultTimeoutError(
                 f"no result of {self._pending} within {timeout} s; "
                 "it is still running, and result() can be called again"
             )
+        self._failures.unread.pop(self._pending, None)
 
     def _notify(self, func: Callable[[TaskInvocation], Any]) -> None:
         with self._ctx.activate():
             try:
                 func(self)
-            except Exception:
+            except BaseException as error:
+                self._failures.add(
+                    f"a callback of {'/'.join(self._pending.source)}", str(self._pending), error
+                )
+                if not isinstance(error, Exception):
+                    raise
                 logger.exception("a callback for %s failed", self._pending)
 
 
-def _log_failure(pending: Pending, ctx: Context) -> None:
-    """Log the failure of a task whose caller has dropped the invocation."""
+def _record_unread(pending: Pending, ctx: Context, failures: Failures) -> None:
+    """Record and log the failure of a task whose caller has dropped the invocation."""
+    failures.drop_unread(pending)
     error = pending.error
     if isinstance(error, Exception) and not pending.forsaken:
         with ctx.activate():
@@ -111,8 +120,14 @@ class Calls:
     """The outgoing calls of an actor's roles. `local_roles` is a live view of the names of those roles."""
 
     def __init__(
-        self, ctx: Context, mailbox: Mailbox, member_waits: Starting, local_roles: Collection[str]
+        self,
+        ctx: Context,
+        mailbox: Mailbox,
+        member_waits: Starting,
+        local_roles: Collection[str],
+        failures: Failures,
     ) -> None:
+        self.failures = failures
         self._member_waits = member_waits
         self._ctx = ctx
         self._mailbox = mailbox
@@ -137,7 +152,7 @@ class Calls:
         """
         if not isinstance(target, str):
             return as_instance(target)
-        members = self._ctx.relationships.get_relationship_view(target)
+        members = self._ctx.relationships.optional_members(target)
         if members:
             return min(members)
         if target in self._local_roles:
@@ -238,7 +253,7 @@ class Calls:
 
     def invocation(self, pending: Pending) -> Invocation:
         """Wrap an accepted task of this actor for its caller."""
-        return Invocation(pending, self._mailbox, self._ctx)
+        return Invocation(pending, self._mailbox, self._ctx, self.failures)
 
     def parameters(
         self,

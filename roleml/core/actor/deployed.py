@@ -25,7 +25,7 @@ class Deployed:
         """Add members to a relationship, and remember those that are new."""
         members = list(members)
         with self._relationships:
-            known = self._relationships.get_relationship_view(name)
+            known = self._relationships.optional_members(name)
             self._relationships.add_to_relationship(name, *members)
             if new := [member for member in members if member not in known]:
                 undo = partial(self._relationships.remove_from_relationship, name, *new)

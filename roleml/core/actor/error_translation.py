@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import traceback
+from collections.abc import Iterator
 
 from roleml.core.role.exceptions import (
     CallerError,
@@ -16,13 +17,15 @@ from roleml.core.role.exceptions import (
     RoleInteractionError,
     TaskCancelledError,
 )
-from roleml.messaging.envelope import Failure, FailureKind
+from roleml.core.status import StatusError
+from roleml.messaging.envelope import UNREACHABLE, Failure, FailureKind, remark_of, with_remark
 from roleml.messaging.exceptions import (
     EncodeError,
     InvocationAbortError,
     InvocationCancelledError,
     InvocationRefusedError,
     MessagingError,
+    MsgConnectionError,
 )
 from roleml.shared.tracebacks import own_frames
 
@@ -53,7 +56,37 @@ def of_handler(error: BaseException, where: str) -> RoleInteractionError:
         return CallerError(text)
     if isinstance(error, AssertionError):
         return CallerError(text or f"an assertion of {where} failed")
-    return HandlerError(f"{where} raised {type(error).__name__}{text and f': {text}'}")
+    failure = HandlerError(f"{where} raised {type(error).__name__}{text and f': {text}'}")
+    if is_unreachable(error):
+        with_remark(failure, UNREACHABLE)
+    return failure
+
+
+def is_unreachable(error: BaseException) -> bool:
+    """Return True if the cause of an error is a role that is offline or not open, even in a nested call."""
+    return any(
+        isinstance(each, MsgConnectionError | StatusError)
+        or getattr(each, "remote_type", None) == StatusError.__name__
+        or remark_of(each) == UNREACHABLE
+        for each in _with_causes(error)
+    )
+
+
+def is_cancellation(error: BaseException) -> bool:
+    """Return True if the cause of an error is a cancelled task."""
+    return any(
+        isinstance(each, TaskCancelledError | InvocationCancelledError)
+        or getattr(each, "remote_type", None) == TaskCancelledError.__name__
+        for each in _with_causes(error)
+    )
+
+
+def _with_causes(error: BaseException | None) -> Iterator[BaseException]:
+    seen = set()
+    while error is not None and id(error) not in seen:  # an error may be its own cause
+        seen.add(id(error))
+        yield error
+        error = error.__cause__
 
 
 def log_failure(error: BaseException, where: str) -> None:
@@ -81,6 +114,8 @@ def at_caller(error: Exception) -> Exception:
         role_error.remote_type = error.remote_type
         role_error.remote_traceback = error.remote_traceback
         role_error.__cause__ = RemoteTraceback(error.remote_traceback) if error.remote_traceback else error
+        if remark_of(error) == UNREACHABLE:
+            with_remark(role_error, UNREACHABLE)
     elif isinstance(error, RoleInteractionError):
         role_error = error
         if error.remote_type is None and error.__cause__ is not None:  # raised by a role of this actor

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, cast
 
+from roleml.core.actor.failures import Failures
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID
@@ -126,8 +127,14 @@ class EventDispatch:
     """The execution of the event handlers of one actor."""
 
     def __init__(
-        self, ctx: Context, mailbox: Mailbox, statuses: RoleStatusManager, stats: HandlerStats
+        self,
+        ctx: Context,
+        mailbox: Mailbox,
+        statuses: RoleStatusManager,
+        stats: HandlerStats,
+        failures: Failures,
     ) -> None:
+        self._failures = failures
         self._ctx = ctx
         self._mailbox = mailbox
         self._statuses = statuses
@@ -241,10 +248,10 @@ class EventDispatch:
         source: RoleInstanceID,
         channel: str,
         message: Message,
-        work: Callable[[], Any],
+        work: partial[Any],
         started: Started,
     ) -> None:
-        """Run a handler of a role, unless the role is ending."""
+        """Run a handler of a role, unless the role is ending. `work` is the handler with its arguments."""
         control = self._controls.get(name)
         if control is None:
             return
@@ -260,8 +267,9 @@ class EventDispatch:
                     request = Request(Kind.EVENT, source, self._address(name), channel, message)
                     pace(request, partial(_begin, work, started))
                 self._stats.done(name, channel, began_s)
-            except Exception as e:
+            except BaseException as e:  # such as a failed check of pytest, or a cancellation of asyncio
                 me = self._address(name)
+                self._failures.add(f"{me}.{_name_of(work)}", f"{source}.{channel}", e)
                 self._stats.failed(name, f"{me} on {source}.{channel}", e)
                 logger.exception("%s failed to handle %s.%s", me, source, channel)
 
@@ -272,6 +280,12 @@ class EventDispatch:
 def _by_channel(jobs: Iterable[EventJob]) -> str:
     numbers = Counter(job.channel for job in jobs)
     return ", ".join(f"{channel}: {number}" for channel, number in numbers.most_common())
+
+
+def _name_of(handler: Callable[..., Any]) -> str:
+    while isinstance(handler, partial):
+        handler = handler.func
+    return getattr(handler, "__name__", type(handler).__name__)
 
 
 def _begin(work: Callable[[], Any], started: Started) -> None:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeVar
 from roleml.core.actor.callers import Callers, require_allowed
 from roleml.core.actor.checkpoints import Checkpoints
 from roleml.core.actor.error_translation import at_caller, log_failure, of_handler
+from roleml.core.actor.failures import Failures
 from roleml.core.actor.handler_stats import HandlerStats, PileUp
 from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.kept_payloads import NOT_KEPT, REFERENCE, KeptPayload, KeptVersions, PayloadVersion
@@ -68,7 +69,9 @@ class IncomingCalls:
         statuses: RoleStatusManager,
         stats: HandlerStats,
         checkpoints: Checkpoints,
+        failures: Failures,
     ) -> None:
+        self._failures = failures
         self._ctx = ctx
         self._mailbox = mailbox
         self._statuses = statuses
@@ -335,9 +338,12 @@ class IncomingCalls:
                 return run_handler(
                     self._stats, self._checkpoints, request, handler, source, message, started, save=save
                 )
-            except (RoleInteractionError, KeyboardInterrupt) as error:
-                if is_kept:
+            except BaseException as error:
+                if is_kept and isinstance(error, RoleInteractionError | KeyboardInterrupt):
                     self._withhold_failure_of_stop(request, error, children)
+                if request.cancellation is not None and not request.cancellation.cancelled:
+                    task = f"{'/'.join(request.target)}.{request.channel}"
+                    self._failures.add_failed_task(request.id, task, str(source), error)
                 raise
             finally:
                 if pile_up is not None:

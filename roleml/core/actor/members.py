@@ -136,7 +136,7 @@ class Members:
     def declared(self, name: str) -> None:
         """Subscribe those that wait for this new role, or follow an empty relationship of its name."""
         self._events.ask_again(self._ctx.profile.name, name)
-        if not self._ctx.relationships.get_relationship_view(name):
+        if not self._ctx.relationships.optional_members(name):
             for follower in self._started():
                 for subscription in follower.subscriptions_to(name):
                     self._subscribe_to_all(subscription)
@@ -307,7 +307,10 @@ class Members:
     def _subscribe_to_all(self, subscription: AutoSubscription) -> None:
         """Subscribe to the members of the relationship, or without any to the local role of that name."""
         relationship = subscription.properties.relationship
-        members: Collection[RoleInstanceID] = self._ctx.relationships.get_relationship_view(relationship)
+        table = self._ctx.relationships
+        may_be_local_role = relationship in self._followers
+        get_members = table.optional_members if may_be_local_role else table.get_relationship_view
+        members: Collection[RoleInstanceID] = get_members(relationship)
         if not members and self._event_sources.has(relationship, subscription.properties.channel_name):
             subscription.namesake = RoleInstanceID(self._ctx.profile.name, relationship)
             members = [subscription.namesake]

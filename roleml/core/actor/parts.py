@@ -16,6 +16,7 @@ from roleml.core.actor.error_translation import describe
 from roleml.core.actor.event_dispatch import EventDispatch
 from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import LEAVE, Events
+from roleml.core.actor.failures import Failures
 from roleml.core.actor.group.calls import GroupCalls, GroupMode
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.handshakes import Handshakes
@@ -51,6 +52,7 @@ class Parts:
     roles: dict[str, Role]
     statuses: RoleStatusManager
     stats: HandlerStats
+    failures: Failures
     elements: Elements
     checkpoints: Checkpoints
     starting: Starting
@@ -73,7 +75,7 @@ class Parts:
             is_copy: True if the parent has started the actor. Otherwise, the child may start it.
         """
         self.mailbox.reset_after_fork()
-        renew_locks(self.statuses, self.stats, self.members)
+        renew_locks(self.statuses, self.stats, self.failures, self.members)
         for control in self.statuses.ctrls.values():
             control.reset_after_fork()
         self.elements.reset_after_fork()
@@ -131,13 +133,14 @@ def wire(
         roles,
         statuses := RoleStatusManager(f"actor {name}"),
         stats := HandlerStats(ctx),
+        failures := Failures(),
         elements := Elements(ctx.workdir, f"{ctx.seed}/{ctx.profile.name}" if ctx.seeded else None),
         checkpoints := Checkpoints(folder, name, roles, elements, resume=resume),
         starting := Starting(ctx, mailbox, statuses),
-        incoming := IncomingCalls(ctx, mailbox, statuses, stats, checkpoints),
-        calls := Calls(ctx, mailbox, starting, incoming.role_names),
+        incoming := IncomingCalls(ctx, mailbox, statuses, stats, checkpoints, failures),
+        calls := Calls(ctx, mailbox, starting, incoming.role_names, failures),
         GroupCalls(calls, mailbox, collective),
-        dispatch := EventDispatch(ctx, mailbox, statuses, stats),
+        dispatch := EventDispatch(ctx, mailbox, statuses, stats, failures),
         events := Events(ctx, mailbox, statuses, dispatch, MissedEvents(ctx, roles)),
         sources := EventSources(ctx, mailbox, statuses, events),
         members := Members(ctx, mailbox, dispatch, events, sources),

@@ -62,7 +62,9 @@ class Runnables:
             try:
                 if self._await_members(name):
                     reject_deferred_result(role.run())
-            except Exception as error:
+            except SystemExit as error:  # ends only this thread, as in any other thread
+                failure = error if error.code else None
+            except BaseException as error:  # such as a failed check of pytest, or a cancellation of asyncio
                 failure = error
                 if self._mailbox.is_released(name) and isinstance(error, HandlerError):
                     logger.info("run() of role %s ended: %s", name, error)
@@ -70,8 +72,6 @@ class Runnables:
                     who = f"{self._ctx.profile.name}/{name}"
                     self._stats.failed(name, f"{who}.run()", error)
                     logger.exception("run() of %s failed; the role still answers calls", who)
-            except SystemExit as error:  # ends only this thread, as in any other thread
-                failure = error if error.code else None
         self._ended[name] = (
             None if failure is None else f"{type(failure).__name__}: {failure}"[:MOST_CHARACTERS]
         )
@@ -81,7 +81,7 @@ class Runnables:
     def describe(self, name: str, role: Runnable) -> dict[str, Any]:
         """Tell whether run() is still `running`, whether the role `stops` it itself, and its `error`."""
         running = name not in self._ended
-        return {"running": running, "stops": _has_stop(role), "error": self._ended.get(name)}
+        return {"running": running, "stops": has_own_stop(role), "error": self._ended.get(name)}
 
     def role_in(self, thread: int) -> str:
         """Return the name of the role whose run() has this thread, or ""."""
@@ -118,7 +118,7 @@ class Runnables:
             logger.exception("stop() of role %s failed", name)
         if thread is threading.current_thread():
             return True  # the role ends its own actor: it cannot wait for itself
-        says_how = _has_stop(role)
+        says_how = has_own_stop(role)
         if not says_how:
             thread.join(min(GRACE_S, deadline.next_wait_s() / 2))
         # a role without a stop() of its own may be blocked in a call: abort its calls
@@ -131,5 +131,6 @@ class Runnables:
         return not thread.is_alive()
 
 
-def _has_stop(role: Runnable) -> bool:
+def has_own_stop(role: Runnable) -> bool:
+    """Return True if a role overrides `stop()`, and so may run until it is stopped."""
     return type(role).stop is not Runnable.stop

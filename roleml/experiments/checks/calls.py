@@ -33,8 +33,18 @@ def calls_of(cls: type[Role]) -> set[tuple[str, str]]:
 
 def calls_without_wait(cls: type[Role]) -> set[tuple[str, str]]:
     """Return those of `calls_of` that fail before their callee's start, and are not the library's own."""
-    bases = [base for base in cls.__mro__ if not base.__module__.startswith("roleml.")]
-    return {call for call in _calls_in(bases, cls, _CALL_METHODS - {"call_task"}) if call is not None}
+    return {
+        call for call in _calls_in(_own_bases(cls), cls, _CALL_METHODS - {"call_task"}) if call is not None
+    }
+
+
+def own_calls_of(cls: type[Role]) -> set[tuple[str, str]]:
+    """Return those of `calls_of` that are in the source of the role's author."""
+    return {call for call in _calls_in(_own_bases(cls), cls, _CALL_METHODS) if call is not None}
+
+
+def _own_bases(cls: type[Role]) -> list[type]:
+    return [base for base in cls.__mro__ if not base.__module__.startswith("roleml.")]
 
 
 def has_computed_calls(cls: type[Role]) -> bool:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.conditions import parse_conditions
@@ -14,11 +15,12 @@ from roleml.core.builders.components import refuse_container, unused_keys
 from roleml.core.builders.errors import ConfigError, Problem, Problems
 from roleml.core.builders.resolve import resolve
 from roleml.core.builders.role import RoleBuilder
-from roleml.core.context import RoleInstanceID
+from roleml.core.context import RoleInstanceID, similar_relationship
 from roleml.core.role.base import Role
 from roleml.core.role.channels import attribute
 from roleml.core.role.elements import Element, ElementImplementation
 from roleml.core.role.mistakes import warnings_about
+from roleml.experiments.checks.calls import own_calls_of
 from roleml.experiments.checks.contradictions import find_contradiction
 from roleml.experiments.checks.findings import Code, Findings
 from roleml.experiments.configs import CONDUCTOR
@@ -226,6 +228,21 @@ class Check:
         self._warn_of_unprotected_models()
         if self.has_all_actors:
             self._check_reachable()
+
+    def note_misspelt_relationships(self) -> None:
+        """Add a note for each role class that calls a missing relationship, if a similar one exists."""
+        calls_of_class: Callable[[type[Role]], set[tuple[str, str]]] = cache(own_calls_of)
+        noted = set()
+        for actor in self.actors.values():
+            known = [*actor.relationships, *actor.links]
+            for role in actor.roles.values():
+                called = set() if role.cls is None else {name for name, _ in calls_of_class(role.cls)}
+                for name in sorted(called.difference(known, actor.roles)):
+                    near = similar_relationship(name, known)
+                    if near is not None and (role.cls, name) not in noted:
+                        noted.add((role.cls, name))
+                        text = f"this role calls {name!r}, and {actor.name} has no such relationship"
+                        self.add_note(role.path, f"{text}; did you mean {near!r}?", Code.NOBODY_HEARD)
 
     def _check_member(self, relationship: str, member: Member) -> None:
         """Report an error if a relationship names an actor or a role that does not exist."""

@@ -114,6 +114,7 @@ def check_config(
                 with_roles = ActorsCheck(config, marks)
                 with_roles.check()
             note_start_order(with_roles)
+            with_roles.note_misspelt_relationships()
             check.findings.notes = with_roles.findings.notes
     if short is not None:
         for problems in (check.findings.errors, check.findings.warnings):

@@ -224,7 +224,7 @@ class Conductor(Role, Runnable):
 
     def _follow_actors(self, others: list[RoleInstanceID]) -> None:
         """Follow the presence of actors. This begins in the background, for all of them at once."""
-        if not set(others) <= set(self.ctx.members(DEPLOYED)):
+        if not set(others) <= set(self.ctx.relationships.optional_members(DEPLOYED)):
             self._actors_followed.clear()
             self.ctx.relationships.add_to_relationship(DEPLOYED, *others)
             self._actors_followed.wait(FOLLOWED_S)

@@ -208,7 +208,7 @@ class ServerRoles:
         terms = self.call(AGGREGATOR, "terms-of-sums", {"tensors": tensors})
         if not terms:
             return None
-        actors = {member.actor_name for member in self.role.ctx.members(AGGREGATOR)}
+        actors = {member.actor_name for member in self.role.ctx.relationships.optional_members(AGGREGATOR)}
         return {**terms, "is_remote": bool(actors - {self.role.profile.name})}
 
     def add_sum(self, weights: Mapping[RoleInstanceID, float], parts: Mapping[str, Any]) -> None:

@@ -15,12 +15,13 @@ from typing import Any, NamedTuple, TypeVar
 
 from roleml.core.actor import rng_state
 from roleml.core.actor.actor import unwritten
+from roleml.core.actor.failures import FailureReport
 from roleml.core.actor.native import NativeRole
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
 from roleml.core.context import RoleInstanceID
-from roleml.core.logs import logged_warnings
+from roleml.core.logs import logged_warnings, naming_actors_on_console
 from roleml.core.role.base import Role
 from roleml.core.role.metrics import METRICS
 from roleml.experiments.device_profiles import has_visible_outages
@@ -68,6 +69,20 @@ class Stopped(NamedTuple):
     #: a sentence for each element that could not be saved
     unwritten: list[str]
     warnings: list[str]
+    #: None unless the main process has asked for them before the stop
+    failures: list[FailureReport] | None = None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Leave out the last field if it is unused, since a main process of RoleML 1.3.0 does not know it."""
+        return Stopped, self[:2] if self.failures is None else tuple(self)
+
+
+class FailuresSoFar(NamedTuple):
+    """The unnoticed failures of a host's actors, before their stop."""
+
+    reports: list[FailureReport]
+    #: True if the simulation makes one of these actors unreachable, by crashes or outages
+    has_injected_faults: bool
 
 
 class Host:
@@ -82,6 +97,8 @@ class Host:
         self._restore_thread_counts: Callable[[], object] = lambda: None
         self._was_gc_enabled = False
         self._offloading = contextlib.ExitStack()
+        self._console = contextlib.ExitStack()
+        self._reports_failures = False
         self.processes: dict[str, SimulatedProcess] = {}
         #: set this before :meth:`build`
         self.returned: Returned = lambda actor, role, error: None
@@ -142,6 +159,7 @@ class Host:
         of them again and again takes as long as their deployment.
         """
         avoid_inherited_threads()
+        self._console.enter_context(naming_actors_on_console())
         roles = (
             role
             for config in self._configs
@@ -297,6 +315,7 @@ class Host:
         first = next(iter(self._dormant_names.values()), None)
         with contextlib.ExitStack() as steps:  # in reverse order; an interruption ends only one of them
             steps.callback(self._restore_process_settings)
+            steps.callback(self._console.close)
             steps.callback(end_idle_workers)
             steps.callback(self._offloading.close)
             steps.callback(self._idle.close)
@@ -307,7 +326,18 @@ class Host:
                     steps.callback(stop_woken)
             self._feed.end()
             self.hurry()
-        return Stopped(self.unwritten(), self.warnings())
+        return Stopped(
+            self.unwritten(), self.warnings(), self.failures().reports if self._reports_failures else None
+        )
+
+    def failures(self) -> FailuresSoFar:
+        """Return the failures that no caller has got so far. From now on, :meth:`stop` reports them too."""
+        self._reports_failures = True
+        processes = self._built_processes.values()
+        reports = [report for process in processes for report in process.failures()]
+        return FailuresSoFar(
+            reports, any(each.device.crashes or each.device.shows_outages for each in processes)
+        )
 
     def unwritten(self) -> list[str]:
         """Return a sentence for each element that has a destination, and is not written to it yet."""

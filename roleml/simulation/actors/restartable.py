@@ -16,7 +16,8 @@ from itertools import islice
 from typing import Any
 
 from roleml.core.actor import rng_state
-from roleml.core.actor.actor import Actor, mailbox_of, when_pickled
+from roleml.core.actor.actor import Actor, failures_of, mailbox_of, when_pickled
+from roleml.core.actor.failures import FailureReport
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.value_types import without_empty
@@ -102,6 +103,8 @@ class SimulatedProcess:
         #: the accounts of the processes that have not been exported since their end, if the run is recorded
         self._accounts: list[Account] = []
         self._outages_until_s = 0.0
+        #: the reports of the processes before the current one, if anything had failed in them
+        self._earlier_failures: list[FailureReport] = []
         self.actor = self._build_actor(config)
 
     @property
@@ -127,6 +130,11 @@ class SimulatedProcess:
         if self.group is None:
             return {self._config["name"]: report}
         return self.group.client_reports(report)
+
+    def failures(self) -> list[FailureReport]:
+        """Return the reports of unnoticed failures of this actor's processes, unless they are empty."""
+        report = failures_of(self.actor).report()
+        return [*self._earlier_failures, report] if any(report) else list(self._earlier_failures)
 
     def accounts(self, known: Mapping[str, int]) -> list[dict[str, Any]]:
         """Export the actor's log of calls, bytes and outages: one account for each of its starts.
@@ -154,7 +162,7 @@ class SimulatedProcess:
 
     def start(self) -> None:
         """Start the actor, unless it has crashed already."""
-        with self._lock:
+        with self._lock, self.actor.ctx.activate():
             if not self._has_crashed:  # otherwise, its restart starts it
                 self.actor.start()
 
@@ -173,7 +181,8 @@ class SimulatedProcess:
         """Stop the actor permanently."""
         with self._lock:
             self._stopped = True
-        self.actor.stop(timeout_s)
+        with self.actor.ctx.activate():
+            self.actor.stop(timeout_s)
         if self.group is not None:
             self.group.close(timeout_s)
 
@@ -222,10 +231,12 @@ class SimulatedProcess:
     def _restart(self, time_s: float) -> None:
         """Build and start a new actor, from the checkpoint if there is one, and schedule the next crash."""
         resume = self._config.get("checkpoint") is not None
+        self._earlier_failures = self.failures()
         with _preserving_process_state():
             self.actor = self._build_actor({**self._config, "resume": resume})
             require_whole_models(self.actor)
-            self.actor.start()
+            with self.actor.ctx.activate():
+                self.actor.start()
         self._running = True
         self._restarts.put(True)
         logger.info("restarting %s", self.actor.profile.name)
@@ -401,7 +412,7 @@ class _LateBuilder(_Builder):
         self._ctx = self._ctx._replace(
             profile=self.profile,
             contacts=Contacts(*(ActorProfile(*each) for each in self.contacts.items())),
-            relationships=Relationships(members, self.relationship_links),
+            relationships=Relationships(members, self.relationship_links, actor_name=self.profile.name),
             handwaves=[],
         )
         with self._ctx.activate():

@@ -269,7 +269,7 @@ def _objections_of_commands(
     for command in commands:
         words = command.replace("'", "").replace('"', "").split()
         target = words[1] if len(words) > 1 else ""
-        called = [member.actor_name for member in relationships.get_relationship(target)]
+        called = [member.actor_name for member in relationships.optional_members(target)]
         if not called:
             called = [target.partition("/")[0]]
         if words[:1] != ["call"] or any(actor in clients for actor in called):

@@ -20,12 +20,14 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from roleml.core.actor.actor import require_written
+from roleml.core.actor.failures import HandlerFailure, unnoticed_failures
 from roleml.core.actor.reports import Report
 from roleml.core.builders.errors import ConfigError, Problem
 from roleml.core.context import RoleInstanceID
 from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import total
+from roleml.experiments.unfinished import RunEndedError
 from roleml.library.data.common.reading import SHARED_DATA
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
@@ -36,7 +38,7 @@ from roleml.shared.running_passes import PassState
 from roleml.shared.tracebacks import add_frames
 from roleml.shared.waiting import first_result
 from roleml.simulation.actors.dormant import choose_dormant
-from roleml.simulation.actors.host import Host, Stopped
+from roleml.simulation.actors.host import FailuresSoFar, Host, Stopped
 from roleml.simulation.groups.choice import choose_groups
 from roleml.simulation.groups.trainer import ROLE
 from roleml.simulation.memory import is_plenty_for, plan_clients_at_once, refuse_workers
@@ -54,6 +56,9 @@ logger = logging.getLogger("roleml.simulation")
 
 #: The time that handlers have to finish after an experiment failed or was interrupted. No one waits for them.
 BROKEN_OFF_S = 0.1
+_OLD_WORKER = (
+    "a remote worker cannot report failed handlers, which a strict run needs; install RoleML 1.4.0 there"
+)
 
 
 @contextmanager
@@ -74,6 +79,7 @@ class Hosts:
     It fills the `record`, and finishes it on exit. Without `keep_metrics`, :meth:`metrics` returns nothing.
     With `stop_gracefully`, handlers have the usual time to finish even after a failure or an interruption.
     The exit raises OSError if an element, such as the model, cannot be written to its destination.
+    With `strict`, it raises RunEndedError if a worker cannot tell its :meth:`failures`.
     """
 
     @_garbage_collection_paused()
@@ -85,8 +91,10 @@ class Hosts:
         *,
         keep_metrics: bool = True,
         stop_gracefully: bool = False,
+        strict: bool = False,
     ) -> None:
         """Decide which process hosts each actor. Nothing is started or built yet."""
+        self._is_strict = strict
         self._stop_gracefully = stop_gracefully
         self._record = record or Record(None)
         self._keep_metrics = keep_metrics
@@ -100,6 +108,9 @@ class Hosts:
         self._lost: Future[Any] = Future()
         #: by worker, or None for this process: its state after the stop, or else the last one that is known
         self._stopped: dict[BaseWorker | None, Stopped] = {}
+        #: by worker, or None for this process
+        self._failures_before_stop: dict[BaseWorker | None, FailuresSoFar] = {}
+        self._has_lost_worker = False
         every = experiment.configs(logger.warning)
         #: the names of all actors, in the order in which they start
         self.names: Collection[str] = every.keys()
@@ -175,6 +186,7 @@ class Hosts:
                         unwritten = worker.ask("unwritten")
                         warnings = worker.ask("warnings")
                         self._stopped[worker] = Stopped(unwritten.get(), warnings.get())
+                self._ask_for_failures()
                 if self._experiment.devices:
                     paced = _merge_by_actor(self._call_all_hosts("paced"))
                     warn_of_unused(
@@ -264,6 +276,31 @@ class Hosts:
         """Return the different warnings of this run. After the exit, that includes the stop."""
         stopped = [self._stopped[each].warnings for each in (None, *self._workers) if each in self._stopped]
         return list(dict.fromkeys(chain.from_iterable(stopped or self._call_all_hosts("warnings"))))
+
+    def failures(self) -> list[HandlerFailure]:
+        """Return the failures that no caller has got. Call this after the exit.
+
+        If the run has injected faults, or has lost a worker, a failure to reach a role does not count.
+        """
+        at_end = []
+        for host, so_far in self._failures_before_stop.items():
+            final = self._stopped[host].failures if host in self._stopped else None
+            at_end += so_far.reports if final is None else final
+        hosts = self._failures_before_stop.values()
+        if self._has_lost_worker or any(each.has_injected_faults for each in hosts):
+            return unnoticed_failures(at_end, ())
+        return unnoticed_failures(at_end, [report for each in hosts for report in each.reports])
+
+    def _ask_for_failures(self) -> None:
+        """Note the failures of all hosts, before the first actor stops."""
+        self._failures_before_stop[None] = self.here.failures()
+        for worker in self._workers:
+            with self._tolerating_failover(worker):
+                try:
+                    self._failures_before_stop[worker] = worker.ask("failures").get()
+                except AttributeError:  # a remote worker of RoleML 1.3.0 has no such method
+                    if self._is_strict:
+                        raise RunEndedError(_OLD_WORKER) from None
 
     def reports_of(self, names: Collection[str]) -> dict[str, Report]:
         """Return the reports of these actors."""
@@ -393,6 +430,7 @@ class Hosts:
         except WorkerEndedError:
             if not self._rescue.has_moved(worker):
                 raise
+            self._has_lost_worker = True
 
     def _call_responsive_hosts(self, method: str, *args: Any) -> list[Any]:
         """Call a `Host` method in all processes, and return the results that arrive within `SURVEY_S`."""

@@ -39,6 +39,7 @@ def execute(
     keep_metrics: bool,
     on_hosts: Callable[[Hosts], object] = lambda hosts: None,
     stop_gracefully: bool = False,
+    strict: bool = False,
 ) -> Outcome:
     """Build, run and stop the actors of a validated experiment, and return the outcome.
 
@@ -52,7 +53,14 @@ def execute(
         importing_from(experiment.sources),
         _RestoredProcessState(),
         record as written,
-        Hosts(experiment, url, written, keep_metrics=keep_metrics, stop_gracefully=stop_gracefully) as hosts,
+        Hosts(
+            experiment,
+            url,
+            written,
+            keep_metrics=keep_metrics,
+            stop_gracefully=stop_gracefully,
+            strict=strict,
+        ) as hosts,
         ExitStack() as before_cleanup,
     ):
         before_cleanup.callback(interruptions.hold)
@@ -90,6 +98,7 @@ def execute(
         rows = [entry.to_row() for entry in entries]
     return replace(
         outcome,
+        failures=tuple(map(str, hosts.failures())),
         metrics=rows,
         warnings=hosts.warnings(),
         why_separate=hosts.why_separate,

@@ -38,11 +38,21 @@ class Fault:
 
 def faults_of(failed: Iterable[PlannedRun]) -> list[Fault]:
     """Group failed runs that have the same error at the same lines of code. The largest group is first."""
+    return _grouped((run, _read_error(run.folder)) for run in failed)
+
+
+def handler_faults_of(complete: Iterable[PlannedRun]) -> list[Fault]:
+    """Group complete runs by the handlers that have failed unnoticed. A run may be in several groups."""
+    return _grouped((run, failure) for run in complete for failure in run.failures or ())
+
+
+def _grouped(errors: Iterable[tuple[PlannedRun, str]]) -> list[Fault]:
     found: dict[object, Fault] = {}
-    for run in failed:
-        error = _read_error(run.folder)
+    for run, error in errors:
         kind = _VARYING.sub("#", error.partition("\n")[0]), frozenset(_PLACE.findall(error))
-        found.setdefault(kind, Fault(error)).runs.append(run)
+        fault = found.setdefault(kind, Fault(error))
+        if run not in fault.runs[-1:]:  # the same handler may fail on several actors
+            fault.runs.append(run)
     return sorted(found.values(), key=lambda fault: -len(fault.runs))
 
 
@@ -92,7 +102,9 @@ def _format_fault(fault: Fault, error: Sequence[str], commands: Sequence[str]) -
 
 def _repeat_command(run: PlannedRun) -> str:
     """Return the shell command that repeats a run."""
-    return join_words(["roleml", "simulate", str(run.folder / CONFIG)])
+    return join_words(
+        ["roleml", "simulate", str(run.folder / CONFIG), *(["--strict"] if run.is_strict else [])]
+    )
 
 
 def _read_error(folder: Path) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import hashlib
 import itertools
+import json
 import math
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -65,6 +66,8 @@ class PlannedRun:
     options: Mapping[str, Any] | None = None
     #: the position of its combination among those of the sweep
     position: int = 0
+    #: True if an unnoticed failure of a handler fails the run
+    is_strict: bool = False
 
     @property
     def label(self) -> str:
@@ -99,6 +102,15 @@ class PlannedRun:
     def done(self) -> bool:
         """True if the folder has a complete run."""
         return (self.folder / OUTCOME).exists() and Run.read(self.folder).state == "complete"
+
+    @property
+    def failures(self) -> list[str] | None:
+        """The `Outcome.failures` of a complete run, or None for one of RoleML 1.3.0 or earlier."""
+        version = Run.read(self.folder).versions.get("roleml", "0.0")
+        if tuple(map(int, re.findall(r"\d+", version)[:2])) < (1, 4):
+            return None
+        with reading(self.folder / OUTCOME):
+            return list(json.loads((self.folder / OUTCOME).read_bytes()).get("failures", ()))
 
     @property
     def workers(self) -> int:

@@ -178,9 +178,10 @@ def _start_run(
     else:
         environment[RUNS_AT_ONCE_VARIABLE] = str(jobs)
         environment[FIRST_WORKER_VARIABLE] = str(first_gpu)
+    arguments = [str(folder / CONFIG), "-o", str(folder), *(["--strict"] if run.is_strict else [])]
     return children.run(
         run.folder.name,
-        [*launcher, sys.executable, "-m", "roleml", "simulate", str(folder / CONFIG), "-o", str(folder)],
+        [*launcher, sys.executable, "-m", "roleml", "simulate", *arguments],
         output=run.folder / LOG,
         environment=environment,
     )

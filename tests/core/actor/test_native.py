@@ -109,6 +109,7 @@ ROWS: list[tuple[str, str, dict[str, Any]]] = [
     ("task", "end-deployment", {}),
     ("service", "get-sent", {}),
     ("service", "get-warnings", {}),
+    ("service", "get-failures", {}),
 ]
 
 

@@ -123,6 +123,14 @@ def test_each_kind_of_message_with_a_text_is_censored(
     assert ("Smith" in sent, "…" in sent) == (False, True)
 
 
+def test_the_failed_handlers_of_a_site_are_not_sent(censor: Censor) -> None:
+    codec = Codec(usual=Message)
+    envelope = Envelope(
+        Kind.RESULT, "1", ("north", "actor"), ("hub", ""), "get-failures", answer=Answer.VALUE
+    )
+    assert codec.decode(censor.body(envelope, codec.encode(["Smith"]))) is None
+
+
 @pytest.mark.parametrize("path", ["/srv/ward 3/job.json", "/home/bob/job.json"])
 def test_a_check_in_has_no_local_paths(path: str) -> None:
     text = f"cannot write {path}"

@@ -91,7 +91,7 @@ class GroupCalls:
                 raise error
             results[member.target] = value if error is None else error
             if on_result is not None:
-                self._notify(on_result, member.target, results[member.target])
+                self._notify(name, channel, on_result, member.target, results[member.target])
         return [(member.target, results[member.target]) for member in members if member.target in results]
 
     def call_task(
@@ -140,12 +140,19 @@ class GroupCalls:
         }
 
     def _notify(
-        self, on_result: Callable[[RoleInstanceID, Any], Any], target: RoleInstanceID, value: Any
+        self,
+        name: str,
+        channel: str,
+        on_result: Callable[[RoleInstanceID, Any], Any],
+        target: RoleInstanceID,
+        value: Any,
     ) -> None:
         with self._calls.ctx.activate():
             try:
                 on_result(target, value)
-            except Exception:
+            except Exception as error:
+                callback = f"a callback of {self._calls.address(name)}"
+                self._calls.failures.add(callback, f"{target}.{channel}", error)
                 logger.exception("on_result failed for %s", target)
 
     def _members(

@@ -92,7 +92,7 @@ class Baselines:
             "local": self._collect_tests("train-alone", dict.fromkeys(alone, Message(training, {}))),
             "common": self._collect_tests("evaluate", common),
         }
-        for pool in self._role.ctx.members(POOLED):
+        for pool in self._role.ctx.relationships.optional_members(POOLED):
             trained = self._role.call_task(pool, "train-alone", {**training, "returns_model": True}).result()
             tests["pooled"] = self._collect_tests("evaluate", dict.fromkeys(alone, Message(test, trained)))
         rows: dict[str, dict[str, Any]] = {
