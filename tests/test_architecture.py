@@ -52,6 +52,7 @@ FACADES = {"roleml.essentials": "library", "roleml.kits": "library", "roleml.leg
 EQUAL_TO = {
     **FACADES,
     "roleml.extensions": "library",
+    "roleml.testing": "library",
     "roleml.exports": "shared",
     "roleml.names": "shared",
     "roleml.scripts": "cli",
@@ -97,6 +98,7 @@ TIME_OF_DAY = {
     "roleml/core/actor/reports.py",
     "roleml/core/actor/subscriptions.py",
     "roleml/core/context.py",
+    "roleml/testing/private_actors.py",
     "roleml/core/role/metrics.py",
     "roleml/library/recorder/logs.py",
     "roleml/library/recorder/record.py",

@@ -39,7 +39,7 @@ PAGES: dict[str, tuple[str, str, list[str]]] = {
     "roles": (
         "Roles and actors",
         "Write roles, with `import roleml.essentials as rml`.",
-        ["roleml.essentials", "roleml.kits.interfaces"],
+        ["roleml.essentials", "roleml.kits.interfaces", "roleml.testing"],
     ),
     "workload": (
         "Models and data",

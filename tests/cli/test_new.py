@@ -41,7 +41,10 @@ def test_a_new_application_is_complete_and_passes_its_test(
         folder, "pytest", "-q", "-W", "error", "-p", "no:cacheprovider"
     )  # check is in it
     assert code == 0, said
-    assert "2 passed" in said
+    has_handlers = "@rml." in (folder / "my_app.py").read_text("utf-8")
+    tests = (folder / "test_my_app.py").read_text("utf-8")
+    assert f"{tests.count('def test_')} passed" in said
+    assert ("with hosted(" in tests) == has_handlers
 
 
 @pytest.mark.parametrize("kind", LAST_LINES)

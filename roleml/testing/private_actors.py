@@ -1,0 +1,142 @@
+"""The actors of one test, from their creation to their stop, and the failures that nobody has read."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+import uuid
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
+from functools import partial
+
+from roleml.core.actor.actor import Actor, failures_of
+from roleml.core.actor.error_translation import is_unreachable
+from roleml.core.actor.failures import HandlerFailure, unnoticed_failures
+from roleml.core.actor.runnables import GRACE_S, has_own_stop
+from roleml.core.context import ActorProfile, Contacts, Context, Relationships, RoleInstanceID
+from roleml.core.executions import STOP_TIMEOUT_S
+from roleml.core.role.base import Role
+from roleml.shared.errors import add_note
+from roleml.shared.interfaces import Runnable
+
+#: The interval at which a wait looks for failed handlers, which notify nobody.
+_CHECK_S = 0.05
+#: The time for each actor to stop after the test itself has failed.
+_BROKEN_OFF_S = 1.0
+
+
+class PrivateActors:
+    """Actors with one role each, on a broker of their own. They change no setting of the process."""
+
+    def __init__(self) -> None:
+        self._broker = f"embedded://test-{uuid.uuid4().hex}"
+        self._actors: dict[RoleInstanceID, Actor] = {}
+        #: guards the state that a test waits for, and is notified of its changes
+        self.changed = threading.Condition()
+        #: by role whose ``run()`` has ended: its error
+        self.ended_runs: dict[RoleInstanceID, BaseException | None] = {}
+        self._raised: list[BaseException] = []
+
+    def add(
+        self, role_id: RoleInstanceID, role: Role, relationships: Mapping[str, Iterable[RoleInstanceID]]
+    ) -> Actor:
+        """Create an actor that hosts a role, without starting it."""
+        context = _new_context(role_id.actor_name, relationships)
+        actor = self._actors[role_id] = Actor(context, broker=self._broker, log_remote=False)
+        failures_of(actor).keeps_errors = True
+        actor.when_returned(partial(self._record_end_of_run, role_id))
+        actor.add_role(role_id.instance_name, role)
+        return actor
+
+    def _record_end_of_run(self, role_id: RoleInstanceID, _: str, error: BaseException | None) -> None:
+        with self.changed:
+            self.ended_runs[role_id] = error
+            self.changed.notify_all()
+
+    def wait_until(self, condition: Callable[[], object], timeout_s: float) -> bool:
+        """Wait for a condition, and return False after the timeout. A failure meanwhile is raised instead."""
+        end_s = time.monotonic() + timeout_s
+        with self.changed:
+            while not condition():
+                self.raise_failures()
+                if time.monotonic() >= end_s:
+                    return False
+                self.changed.wait(_CHECK_S)
+        return True
+
+    def raise_failures(self) -> None:
+        """Raise the first new failure that the test cannot read in another way, if there is one."""
+        with self.changed:
+            runs = dict(self.ended_runs)
+        recorded = [each for actor in self._actors.values() for each in failures_of(actor).recorded()]
+        self.raise_first(self._errors(runs, recorded))
+
+    def raise_first(self, errors: Iterable[tuple[str, BaseException]]) -> None:
+        """Raise the first error that was not raised before. Its notes have the texts of all of them."""
+        new = self._new(errors)
+        if new:
+            self._raised += [error for _, error in new]
+            first = new[0][1]
+            for text, _ in new:
+                add_note(first, text)
+            raise first
+
+    def await_finite_runs(self, role_ids: Iterable[RoleInstanceID]) -> None:
+        """Give ``run()`` of these roles some time to return, unless they have their own ``stop()``."""
+        roles: dict[RoleInstanceID, object] = {
+            each: self._actors[each].roles.get(each.instance_name) for each in role_ids
+        }
+        awaited = {
+            each for each, role in roles.items() if isinstance(role, Runnable) and not has_own_stop(role)
+        }
+        with self.changed:
+            self.changed.wait_for(lambda: awaited <= self.ended_runs.keys(), GRACE_S)
+
+    def stop(self, *, has_failed: bool) -> list[tuple[str, BaseException]]:
+        """Stop all actors, the last one first. Return the text and the error of each unread failure."""
+        with self.changed:
+            ended_before = set(self.ended_runs)
+        before_stop = [failures_of(actor).report() for actor in self._actors.values()]
+        with ExitStack() as steps:
+            for actor in self._actors.values():
+                steps.callback(actor.stop, _BROKEN_OFF_S if has_failed else STOP_TIMEOUT_S)
+        at_end = [failures_of(actor).report() for actor in self._actors.values()]
+        with self.changed:
+            runs = {
+                role_id: error
+                for role_id, error in self.ended_runs.items()
+                if error is not None and (role_id in ended_before or not is_unreachable(error))
+            }
+        for actor in self._actors.values():
+            actor.kill()  # cancels the tasks that have outlasted the stop
+        return self._new(self._errors(runs, unnoticed_failures(at_end, before_stop)))
+
+    @staticmethod
+    def _errors(
+        runs: Mapping[RoleInstanceID, BaseException | None], failures: Iterable[HandlerFailure]
+    ) -> list[tuple[str, BaseException]]:
+        errors = [
+            (f"run() of {role_id} failed: {type(error).__name__}: {error}", error)
+            for role_id, error in runs.items()
+            if error is not None
+        ]
+        return errors + [(str(each), each.error) for each in failures if each.error is not None]
+
+    def _new(self, errors: Iterable[tuple[str, BaseException]]) -> list[tuple[str, BaseException]]:
+        return [(text, error) for text, error in errors if not any(error is each for each in self._raised)]
+
+
+def _new_context(name: str, relationships: Mapping[str, Iterable[RoleInstanceID]]) -> Context:
+    """Return a context with the seed 0. Unlike `Context.build`, this leaves `random` and the path alone."""
+    return Context(
+        start_time=time.time(),
+        start_time_formatted=time.strftime("%Y-%m-%d-%H-%M-%S"),
+        workdir=os.getcwd(),
+        src=os.getcwd(),
+        seed=0,
+        contacts=Contacts(),
+        relationships=Relationships(relationships, actor_name=name),
+        handwaves=[],
+        profile=ActorProfile(name),
+    )

@@ -1,0 +1,213 @@
+"""`hosted`: one role in the real runtime, with its members and elements."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import sys
+import threading
+from subprocess import check_output
+
+import pytest
+
+import roleml.essentials as rml
+from roleml.testing import hosted
+from tests.actors import DEADLINE_S, wait_until
+
+
+class Counter(rml.Role):
+    counted = rml.Event()
+    store = rml.Element(list, optional=True)
+    new_store = rml.Factory(list, optional=True)
+
+    @rml.Service(expand=True)
+    def count(self, caller, up_to):
+        numbers = []
+        for number in range(up_to):
+            numbers.append(number)
+            self.counted.emit({"number": number}, {"numbers": numbers})
+
+    @rml.Service(expand=True)
+    def look(self, caller):
+        return self.store(), self.new_store() is self.new_store()
+
+    @rml.Service(expand=True)
+    def members(self, caller, name):
+        return list(map(str, self.ctx.members(name)))
+
+    @rml.Task(expand=True)
+    def divide(self, caller, by):
+        return 6 // by
+
+
+class Runs(rml.Role, rml.Runnable):
+    booked = rml.Event()
+
+    def __init__(self, work):
+        self.work = work
+
+    def run(self):
+        self.work(self)
+
+
+class Auditor(rml.Role):
+    @rml.EventHandler("bank", "booked", expand=True)
+    def check(self, bank, balance):
+        if balance < 0:
+            raise ValueError(f"overdrawn by {-balance}")
+
+
+def fail(*_):
+    raise KeyError("broken")
+
+
+def notes_of(caught):
+    return "\n".join(caught.value.__notes__)
+
+
+def test_events_are_copies_in_order_since_the_start():
+    with hosted(Counter()) as counter:
+        assert counter.events("counted", count=0) == []
+        counter.call("count", {"up_to": 200})
+        events = counter.events("counted", count=0)
+    assert [each.args["number"] for each in events] == list(range(200))
+    assert events[1].payloads == {"numbers": [0, 1]}
+
+
+def test_the_first_event_of_run_is_not_lost():
+    with hosted(Runs(lambda role: role.booked.emit({"balance": 1}))) as bank:
+        assert bank.events("booked") == [rml.Message({"balance": 1}, {})]
+
+
+def test_missing_events_are_errors():
+    with hosted(Counter()) as counter:
+        counter.call("count", {"up_to": 1})
+        counter.events("counted")
+        with pytest.raises(TimeoutError, match="hosted/counter has emitted 1 of 2 events on 'counted'"):
+            counter.events("counted", count=2, timeout_s=0)
+        with pytest.raises(rml.ChannelNotFoundError, match="did you mean 'counted'"):
+            counter.events("countd")
+        with pytest.raises(TypeError, match="not Runnable"):
+            counter.wait_for_run()
+
+
+def test_elements_are_the_given_objects_and_factories_construct():
+    store = [1]
+    with hosted(Counter(), elements={"store": store, "new_store": list}) as counter:
+        assert counter.role.store() is store
+        assert counter.call("look") == ([1], False)
+
+
+def test_each_member_has_one_actor():
+    first, second = Counter(), Counter()
+    with hosted(Counter(), members={"peer": [first, second], "best one": [second], "none": []}) as counter:
+        listed = [counter.call("members", {"name": name}) for name in ("peer", "best one", "none")]
+        assert listed == [["peer1/peer", "peer2/peer"], ["peer2/peer"], []]
+        assert list(first.ctx.members("counter")) == [counter.role.id]
+
+
+@pytest.mark.parametrize("repetition", range(10))
+def test_the_failure_of_an_event_handler_is_raised_at_the_end(repetition):
+    bank = Runs(lambda role: [role.booked.emit({"balance": each}) for each in (1, -1, -1)])
+    with (
+        pytest.raises(ValueError, match="overdrawn by 1") as caught,
+        hosted(Auditor(), members={"bank": [bank]}),
+    ):
+        pass
+    assert "hosted/auditor.check failed on bank1/bank.booked" in notes_of(caught)
+    assert "(2 times)" in notes_of(caught)
+
+
+def test_a_member_hears_the_role_under_its_name_and_may_fail():
+    bank = Runs(lambda role: role.booked.emit({"balance": -2}))
+    with pytest.raises(ValueError, match="by 2"), hosted(bank, name="bank", members={"audit": [Auditor()]}):
+        pass
+
+
+def test_the_failure_of_a_member_handler_is_raised():
+    class Greeter(rml.Role):
+        @rml.MemberHandler("guest")
+        def greet(self, member, change):
+            began.set()
+            pytest.fail("no guests")
+
+    began = threading.Event()
+    with (
+        pytest.raises(pytest.fail.Exception, match="no guests"),
+        hosted(Greeter(), members={"guest": [Counter()]}),
+    ):
+        assert began.wait(DEADLINE_S)
+
+
+@pytest.mark.parametrize("error", [KeyError("broken"), asyncio.CancelledError(), SystemExit(3)], ids=repr)
+def test_the_failure_of_run_is_raised(error):
+    def work(_):
+        raise error
+
+    with pytest.raises(type(error)) as caught, hosted(Runs(work)):
+        pass
+    assert caught.value is error
+
+
+def test_a_wait_raises_a_failure_immediately_and_only_once():
+    with hosted(Runs(fail)) as role, pytest.raises(KeyError, match="broken"):
+        role.events("booked", timeout_s=DEADLINE_S)
+
+
+def test_only_an_unread_task_fails_the_block():
+    with hosted(Counter()) as counter:
+        assert isinstance(counter.call_task("divide", {"by": 0}).exception(), rml.HandlerError)
+        counter.call_task("divide", {"by": 1})
+    with pytest.raises(rml.HandlerError, match="ZeroDivisionError"), hosted(Counter()) as counter:
+        kept = counter.call_task("divide", {"by": 0})
+    assert "divide" in repr(kept)
+
+
+def test_an_error_of_the_block_stays_and_names_other_failures():
+    with pytest.raises(ZeroDivisionError) as caught, hosted(Runs(fail)) as role:  # noqa: PT012
+        wait_until(lambda: not role.role.base.report()["roles"]["runs"]["run"]["running"])
+        raise ZeroDivisionError
+    assert notes_of(caught) == "run() of hosted/runs failed: KeyError: 'broken'"
+
+
+def test_everything_stops_and_the_process_is_as_before():
+    class Endless(rml.Role, rml.Runnable):
+        def __init__(self):
+            self.began, self.stopped = threading.Event(), threading.Event()
+
+        def run(self):
+            self.thread = threading.current_thread()
+            self.began.set()
+            self.stopped.wait()
+
+        def stop(self):
+            self.stopped.set()
+
+    roles, before = [Endless(), Endless()], (random.getstate(), list(sys.path))
+    with hosted(roles[0], members={"other": roles[1:]}), hosted(Counter()):
+        assert all(role.began.wait(DEADLINE_S) for role in roles)
+    assert not any(role.thread.is_alive() or role.base.is_connected() for role in roles)
+    assert (random.getstate(), sys.path) == before
+
+
+@pytest.mark.parametrize(
+    ("role", "options", "error", "text"),
+    [
+        (Counter, {}, TypeError, r"pass an instance, as in Counter\(\)"),
+        (Counter(), {"members": {"peer": Counter()}}, TypeError, "must be a list of roles"),
+        (Counter(), {"members": {"peer": ["a/b"]}}, TypeError, "a member of 'peer' must be an instance"),
+        (Counter(), {"elements": {"stor": []}}, RuntimeError, "did you mean 'store'"),
+        (Counter(), {"elements": {"new_store": []}}, TypeError, "is a Factory"),
+        (Counter(), {"name": "a/b"}, ValueError, "role name 'a/b' is not valid"),
+    ],
+)
+def test_wrong_arguments_are_rejected(role, options, error, text):
+    with pytest.raises(error, match=text), hosted(role, **options):
+        pass
+
+
+@pytest.mark.cold_starts
+@pytest.mark.system
+def test_it_needs_no_pytest():
+    program = "import sys, roleml.testing; print({'pytest', 'pika', 'numpy'} & set(sys.modules))"
+    assert check_output([sys.executable, "-c", program], text=True).strip() == "set()"
