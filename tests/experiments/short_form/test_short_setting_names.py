@@ -8,8 +8,13 @@ from typing import Any
 import pytest
 
 from roleml.cli.main import main
+from roleml.core import logs
 from roleml.experiments.short_form.choices.options import TRAINING
-from roleml.experiments.short_form.choices.setting_names import _OWNERS_OF_SHORT_NAMES, separate_options
+from roleml.experiments.short_form.choices.setting_names import (
+    _OPTIONS_OF_1_2,
+    _OWNERS_OF_SHORT_NAMES,
+    separate_options,
+)
 from roleml.hub.at_user.packing import Draft
 from roleml.runs.settings import SettingError, settings
 from roleml.shared.yaml_files import load_yaml, save_yaml
@@ -58,7 +63,47 @@ def test_a_new_option_has_its_short_name_only_if_no_other_key_has_it(name: str) 
     assert options_of({**own, name: 2}, {f"federated.{name}": 3}) == {name: 3}
     assert options_of(own, {name: 3, f"model_args.{name}": 4}) == {name: 3, "model_args": {name: 4}}
     with pytest.raises(SettingError, match=f"write 'federated.{name}' or 'model_args.{name}'"):
-        options_of({**own, name: 2}, {name: 3})
+        options_of({**own, name: 2, "calibrate": "client"}, {name: 3})
+
+
+@pytest.mark.parametrize("name", sorted(_OPTIONS_OF_1_2))
+def test_an_option_of_1_2_0_keeps_its_short_name_in_a_file_of_that_release(
+    name: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(logs, "logged_warnings", type(logs.logged_warnings)())
+    assert options_of({"window": 12}, {name: 3}) == {name: 3}
+    assert not caplog.records
+    own = {"model_args": {name: 1}}
+    assert (
+        options_of({**own, "window": 12}, {name: 3}) == options_of({**own, name: 2}, {name: 3}) == {name: 3}
+    )
+    (warning,) = caplog.messages
+    assert f"{name!r} sets 'federated.{name}', and not 'model_args.{name}'" in warning
+
+
+def test_the_options_on_the_command_line_count_for_the_release_of_a_file() -> None:
+    own = {"model_args": {"stride": 2}}
+    assert options_of(own, {"stride": 4, "window": 12}) == {"stride": 4, "window": 12}
+    changed = {"model_args": {"stride": 4}}
+    assert options_of({**own, "window": 12}, {"stride": 4, "latest": 99}) == {**changed, "latest": 99}
+    assert options_of({**own, "window": 12, "latest": 99}, {"stride": 4}) == changed
+
+
+def test_an_option_of_1_3_0_leaves_its_short_name_to_the_user_in_a_file_of_1_2_0() -> None:
+    section = {"model_args": {"latest": 1, "stride": 2}, "window": 12}
+    assert options_of(section, {"latest": 3, "stride": 4}) == {
+        "model_args": {"latest": 3, "stride": 2},
+        "stride": 4,
+    }
+
+
+def test_simulate_warns_that_a_short_name_sets_the_option(capsys: pytest.CaptureFixture[str]) -> None:
+    Path("log.csv").write_text("load,state\n" + "".join(f"{row % 7},{'ab'[row % 2]}\n" for row in range(200)))
+    file = write(algorithm=ALGORITHM, data="log.csv", target="state", window=12)
+    assert main(["simulate", str(file), "--set", "window=3", "-o", "run", "-q"]) == 0
+    assert "'window' sets 'federated.window', and not 'algorithm.options.window'" in capsys.readouterr().err
+    windows = windows_in(load_yaml("run/config.yaml"))
+    assert (windows["algorithm"], windows["dataset"]) == (1, 3)
 
 
 def test_an_option_of_1_1_0_keeps_its_short_name() -> None:
@@ -113,5 +158,5 @@ def test_a_sweep_varies_the_argument_of_the_users_algorithm() -> None:
 def test_where_both_are_set_the_error_gives_both_full_names(
     command: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main([command, str(write(algorithm=ALGORITHM, window=12)), "--set", "window=3"]) == 2
+    assert main([command, str(write(algorithm=ALGORITHM, window=12, latest=99)), "--set", "window=3"]) == 2
     assert "write 'federated.window' or 'algorithm.options.window'" in capsys.readouterr().err

@@ -1,17 +1,22 @@
 """The meaning of a name in `--set`: an option of the section `federated` or `statistics`, or another key.
 
-A short name such as `window` may fit both. A new option never takes such a name from a key of the user.
+A short name such as `window` may fit both. It means what it meant in the first release that could read the
+file, so a new option never takes such a name from a key of the user.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from roleml.core.logs import warn_once
 from roleml.experiments.short_form.choices.options import form_of, with_part
 from roleml.runs.settings import Setting, SettingError, unset_arguments
 from roleml.runs.settings import settings as settings_in
 from roleml.shared.importing import importing_from
+
+logger = logging.getLogger("roleml.simulation")
 
 #: The options of 1.1.0. Released programs rely on their short names, whatever else a file has. Add none.
 _OWNERS_OF_SHORT_NAMES = frozenset(
@@ -48,7 +53,7 @@ def separate_options(
     `sources` are the folders from which the user's classes are imported.
 
     Raises:
-        SettingError: a short name fits an option and another key, and both are set.
+        SettingError: a short name fits an option and another key, both are set, and no release has chosen.
     """
     form = form_of(config)
     contested = [name for name in settings if name in form.fields and name not in _OWNERS_OF_SHORT_NAMES]
@@ -72,15 +77,28 @@ def separate_options(
     for name in settings:
         set_inner_key(name, name)
 
+    def changed_config() -> dict[str, Any]:
+        return {**config, form.name: {**config[form.name], **options}}
+
     def user_keys(name: str) -> list[str]:
-        changed = {**config, form.name: {**config[form.name], **options}}
-        return _user_keys_called(name, changed, [other for other in settings if other != name], sources)
+        other_names = [other for other in settings if other != name]
+        return _user_keys_called(name, changed_config(), other_names, sources)
 
     # The names that can only be options come first, since they may decide the meaning of the others.
     for name in sorted(contested, key=lambda name: bool(user_keys(name))):
         paths = user_keys(name)
+        in_full = f"{form.name}.{name}"
+        section = changed_config()[form.name]
         if not paths:
             options[name] = remaining.pop(name)
+        elif name in _OPTIONS_OF_1_2 and _is_of_1_2(section) and in_full not in settings:
+            options[name] = remaining.pop(name)
+            others = " or ".join(map(repr, paths))
+            warn_once(
+                logger, f"{name!r} sets {in_full!r}, and not {others}; write the full name that you mean"
+            )
+        elif section.get(name) is not None:
+            raise SettingError(f"{name!r} is ambiguous; write {' or '.join(map(repr, [in_full, *paths]))}")
         elif len(paths) == 1:
             set_inner_key(name, paths[0])
     return options, remaining
@@ -89,30 +107,29 @@ def separate_options(
 def _user_keys_called(
     name: str, config: Mapping[str, Any], other_names: Sequence[str], sources: Sequence[str]
 ) -> list[str]:
-    """Return the dotted paths of the user's keys that take precedence over the option `name`.
+    """Return the dotted paths of the user's keys that have the name of the option `name`.
 
     If the file has neither, these are the unset arguments that the last release without the option found.
     A key that one of the `other_names` in `--set` changes does not count.
-
-    Raises:
-        SettingError: the option and a key are both set.
     """
     section_name = form_of(config).name
     keys = _settable_keys(config)
     namesakes = [key for key in keys if key.names[-1] == name and key.names != (section_name, name)]
-    has_option = config[section_name].get(name) is not None
     if not namesakes and _predates_option(config, name):
         with importing_from(sources):
             namesakes = list(unset_arguments(name, [key for key in keys if _shows_arguments(key)]))
-    paths = [
+    return [
         ".".join(key.names).removeprefix(f"{section_name}.")
         for key in namesakes
         if not any(map(key.called, other_names))
     ]
-    if paths and has_option:
-        choices = " or ".join(map(repr, [f"{section_name}.{name}", *paths]))
-        raise SettingError(f"{name!r} is ambiguous; write {choices}")
-    return paths
+
+
+def _is_of_1_2(section: Mapping[str, Any]) -> bool:
+    """Return True if 1.2.0 is the first release that has all options of a section."""
+    return (
+        bool(section.keys() & _OPTIONS_OF_1_2) and section.keys() <= _OWNERS_OF_SHORT_NAMES | _OPTIONS_OF_1_2
+    )
 
 
 def _predates_option(config: Mapping[str, Any], name: str) -> bool:
