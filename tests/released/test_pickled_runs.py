@@ -1,8 +1,13 @@
-"""The result of `train`, as 2fab5f2 has pickled it, still predicts and has its data."""
+"""Runs and predictors that releases have pickled still predict, and have their data."""
 
 from __future__ import annotations
 
+import pytest
+
 from tests.programs import run_program
+from tests.released.releases import LAST_RELEASE
+
+RELEASE_1_2_0 = "5f2fac48"
 
 PROGRAM = """
 import pickle
@@ -64,4 +69,84 @@ def test_a_pickled_run_has_the_same_predictions_and_samples(package_of, tmp_path
     (tmp_path / "program.py").write_text(PROGRAM)
     for step, version in (("write", "2fab5f2"), ("read", None)):
         code, output = run_program(tmp_path, "program", step, PYTHONPATH=package_of(version))
+        assert code == 0, output
+
+
+PREDICTORS = """
+import pickle
+import sys
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import torch
+from sklearn.linear_model import LogisticRegression
+
+from roleml import federated
+
+random = np.random.default_rng(0)
+table = pd.DataFrame({"flow": random.normal(size=120).round(2), "load": random.normal(size=120).round(2)})
+table["state"] = np.where(table["flow"] > 0, "worn", "fine")
+table["pump"] = np.repeat(["a", "b"], 60)
+table["time"] = [f"2024-01-01 10:{row % 60:02}" for row in range(120)]
+table.to_csv("log.csv", index=False)
+images = random.integers(0, 255, (40, 1, 4, 4), np.uint8)
+
+ROWS = {"columns": ["flow", "pump"], "clients": 2}
+WINDOWS = {"window": 3, "series": "pump", "time_column": "time", "columns": ["flow", "load"]}
+KINDS = {
+    "classes": ("mlp", {"target": "state", **ROWS}),
+    "numbers": ("mlp", {"target": "load", **ROWS}),
+    "several numbers": ("mlp", {"target": ["load", "flow"], "columns": ["pump"], "clients": 2}),
+    "trees": ("trees", {"target": "state", **ROWS}),
+    "estimator": (LogisticRegression(), {"target": "state", **ROWS}),
+    "module": (torch.nn.Linear(3, 2), {"target": "state", **ROWS}),
+    "personal": (torch.nn.Linear(3, 2), {"target": "state", "algorithm": "ditto", **ROWS}),
+    "images": (torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(16, 2)), {"clients": 2}),
+    "windows": ("mlp", {"target": "state", "clients": 2, **WINDOWS}),
+    "forecast": ("mlp", {"target": "load", "horizon": 2, "clients": 2, **WINDOWS}),
+    "anomalies in rows": ("mlp", {"target": False, "reconstruct": True, **ROWS}),
+    "anomalies in windows": ("mlp", {"target": False, "clients": 2, **WINDOWS}),
+    "anomalies by client": ("mlp", {"target": False, "by": "pump", **WINDOWS, "series": None}),
+}
+if Path("has-1.3-options").exists():
+    KINDS["anomalies by series"] = ("mlp", {"target": False, "clients": 2, "calibrate": "series", **WINDOWS})
+    live = {"resample": "2min", "bad_lines": "skip", "latest": 50}
+    KINDS["live log"] = ("mlp", {**KINDS["forecast"][1], **live})
+
+for name in (name for name in KINDS if name.startswith(sys.argv[2])):
+    model, options = KINDS[name]
+    file = Path(name + ".pickle")
+    samples = images if name == "images" else "log.csv"
+    if sys.argv[1] == "write":
+        data = (images, np.arange(40) % 2) if name == "images" else "log.csv"
+        federated.train(model, data, rounds=1, quiet=True, output=name, **options)
+        own_model = None if isinstance(model, str) else model
+        predictor = federated.load(name, own_model, client="client1" if name == "personal" else None)
+        file.write_bytes(pickle.dumps((predictor, predictor.predict(samples), predictor.scores(samples))))
+    else:
+        predictor, answers, scores = pickle.loads(file.read_bytes())
+        np.testing.assert_equal(predictor.predict(samples), answers, name)
+        np.testing.assert_equal(predictor.scores(samples), scores, name)
+        np.testing.assert_equal(pickle.loads(pickle.dumps(predictor)).predict(samples), answers, name)
+        if "window" in options:
+            assert predictor.predict(samples, latest=1)[-1]["row"] == answers[-1]["row"], name
+"""
+
+
+@pytest.mark.extra
+@pytest.mark.parametrize(
+    ("version", "kinds"),
+    [
+        (RELEASE_1_2_0, "anomalies in windows"),
+        pytest.param(RELEASE_1_2_0, "", marks=pytest.mark.long),
+        pytest.param(LAST_RELEASE, "", marks=pytest.mark.long),
+    ],
+)
+def test_a_pickled_predictor_of_each_kind_gives_the_same_answers(package_of, tmp_path, version, kinds):
+    (tmp_path / "program.py").write_text(PREDICTORS)
+    if version != RELEASE_1_2_0:
+        (tmp_path / "has-1.3-options").touch()
+    for step, package in (("write", package_of(version)), ("read", package_of(None))):
+        code, output = run_program(tmp_path, "program", step, kinds, PYTHONPATH=package)
         assert code == 0, output

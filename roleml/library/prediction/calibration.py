@@ -53,6 +53,9 @@ class Calibration:
     #: and no threshold of its own.
     series: Mapping[str, Calibration] = field(default_factory=dict)
 
+    def __setstate__(self, state: Mapping[str, Any]) -> None:
+        vars(self).update({"series": {}, **state})  # the pickles of 1.2.0 lack that field
+
     @staticmethod
     def measure(model: Any, data: SeriesData, client: int | None = None) -> Calibration:
         """Measure a client's samples, or all with None. Without a validation set, use the training set."""
