@@ -146,6 +146,16 @@ def test_the_file_of_a_linear_model_predicts_alike(estimator: Any, task: str, se
     check(estimator, task, seed)
 
 
+def test_a_rename_that_swaps_two_numbers_applies_once() -> None:
+    table = pd.DataFrame({"gear": [1, 2, 3.5, 1, 2] * 12, "load": np.arange(60.0) % 7})
+    options = {"target": "load", "task": "regression", "types": {"gear": "number"}}
+    run = federated.train(
+        "mlp", table, rename={"gear": {1: 2, 2: 1}}, clients=2, rounds=1, quiet=True, **options
+    )
+    run.export("model.onnx")
+    assert_file_predicts_alike("model.onnx", run, table, None)
+
+
 class Recurrent(nn.Module):
     def __init__(self, outputs: int) -> None:
         super().__init__()

@@ -28,6 +28,7 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Stateful
 from roleml.core.status import StatusTransferCallbackError
 from roleml.messaging.codec import Body, Codec
+from roleml.shared.interfaces import Runnable
 from tests.actors import DEADLINE_S, Actors, Gate, Probe, at, in_thread
 
 
@@ -140,6 +141,38 @@ def test_an_actor_continues_from_its_last_checkpoint(actors: Actors, probe: Prob
     assert (second.count, second.tally().n) == (1, 10)
     assert probe.call_task(at("A/role"), "work").result(DEADLINE_S) == 2
     assert content(tmp_path)["roles"]["role"]["state"]["count"] == 2
+
+
+def test_a_handler_that_a_stop_has_abandoned_saves_nothing(
+    actors: Actors, probe: Probe, tmp_path: Path
+) -> None:
+    class Late(Counting, Runnable):
+        has_ended = threading.Event()
+
+        def run(self) -> None:
+            self.has_ended.wait(DEADLINE_S)
+
+        def stop(self) -> None:  # it is called after the handler was abandoned, and before the role ends
+            self.gate.open()
+            self.has_ended.wait(DEADLINE_S)
+
+        @Task(expand=True)
+        def save_late(self, _: RoleInstanceID) -> None:
+            self.gate.pass_through()
+            self._up()
+            try:
+                self.save_checkpoint()
+            finally:
+                self.has_ended.set()
+
+    role = Late()
+    actor = start(actors, tmp_path, role)
+    probe.call(at("A/role"), "bump-and-save")
+    probe.call_task(at("A/role"), "save-late")
+    role.gate.entered()
+    actor.stop(0.01)
+    assert role.has_ended.wait(DEADLINE_S)
+    assert (role.count, content(tmp_path)["roles"]["role"]["state"]["count"]) == (2, 1)
 
 
 def test_without_a_folder_nothing_is_saved(actors: Actors, probe: Probe, tmp_path: Path) -> None:

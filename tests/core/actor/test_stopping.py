@@ -89,6 +89,31 @@ def test_a_running_handler_may_emit_and_call_while_its_actor_stops(actors: Actor
     assert here.next_args() == there.next_args() == {"n": 2}
 
 
+def test_a_stop_lets_an_event_pass_through_all_roles_of_its_actor(actors: Actors, probe: Probe) -> None:
+    class Relay(Role):
+        finished = Event()
+
+        def pass_on(self, _: RoleInstanceID, args: Any, payloads: Any) -> None:
+            probe.call(at("B/outside"), "help")  # the stop goes on meanwhile
+            passed.append(args["n"])
+            self.finished.emit({"n": args["n"] + 1})
+
+    passed: list[int] = []
+    worker = Worker()
+    relays = {f"relay{number}": Relay() for number in range(12)}
+    actors.start("B", {"outside": Helper()})
+    actor = actors.start("A", {"worker": worker, "helper": Helper(), **dict(reversed(relays.items()))})
+    for source, relay in zip(["worker", *relays], relays.values(), strict=False):
+        relay.subscribe(at(f"A/{source}"), "finished", relay.pass_on)
+    probe.call_task(at("A/worker"), "work")
+    worker.gate.entered()
+    stopping = in_thread(actor.stop)
+    wait_until(lambda: is_stopping(actor))
+    worker.gate.open()
+    stopping.result(DEADLINE_S)
+    assert passed == list(range(1, 13))
+
+
 def test_run_may_emit_and_call_after_stop_was_called(actors: Actors) -> None:
     class Running(Worker, Runnable):
         def __init__(self) -> None:

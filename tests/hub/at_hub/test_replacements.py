@@ -181,6 +181,24 @@ def test_a_restored_hub_keeps_the_later_model_of_its_sites_until_the_user_decide
     assert study.finish(study.submit()).held_back == ""
 
 
+def test_a_restored_hub_does_not_take_its_new_model_for_the_compared_one_with_that_number(study, tmp_path):
+    study.hub._advance()
+    shutil.copytree(study.folder, tmp_path / "backup")
+    study.finish(study.submit())
+    lost = study.in_use()
+    fleet = {"deliver_as": "wear", "deliver_if": "not-worse"}
+    compared = Study("nightly", {"fleet": fleet}, [], in_use=ComparedModel(lost.number, lost.checksum))
+    study.folder = tmp_path / "backup"
+    study.start()
+    study.hub.delete_run(ALICE, 1)
+    namesake = study.submit(deliver_if=None)
+    waiting = study.hub.submit(ALICE, Submission.of(compared).pack())
+
+    study.finish(namesake)
+    assert study.in_use().number == lost.number
+    assert study.finish(waiting).held_back_codes == ["compared-model-replaced"]
+
+
 def test_a_model_of_a_site_is_not_taken_for_the_new_one_with_the_same_number(study):
     study.report([Receipt(STORED, in_use=LOST)])
     study.hub.delete_run(ALICE, 1)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any, cast
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from roleml.messaging.envelope import Envelope, Kind
@@ -145,3 +146,26 @@ def test_only_the_latest_requests_and_replies_are_kept() -> None:
     ledger.reply(requests[2], REPLY)
     outcomes = [ledger.outcome(request) for request in requests]
     assert outcomes == [Outcome.UNKNOWN, Outcome.REPLIED, REPLY, Outcome.RUNNING]
+
+
+class Channel:
+    """Keeps the acknowledged tags as a broker does, for which `multiple` also covers all earlier ones."""
+
+    is_open = True
+
+    def __init__(self) -> None:
+        self.acknowledged: set[int] = set()
+
+    def basic_ack(self, tag: int, multiple: bool = False) -> None:
+        self.acknowledged.update(range(1, tag + 1) if multiple else [tag])
+
+
+@given(st.lists(st.booleans(), max_size=12))
+@example([True, False, True])
+def test_no_acknowledgement_covers_a_task_that_still_runs(are_tasks: list[bool]) -> None:
+    channel = Channel()
+    acks = Acks(cast(Any, SimpleNamespace(later=lambda *_: None)), cast(Any, channel))
+    for tag, is_task in enumerate(are_tasks, 1):
+        (acks.hold if is_task else acks.done)(tag)
+    acks.flush()
+    assert channel.acknowledged == {tag for tag, is_task in enumerate(are_tasks, 1) if not is_task}
