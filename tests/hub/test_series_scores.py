@@ -163,7 +163,10 @@ def test_flags_are_counted_in_the_secure_sum(sites_with: Any, min_count: int) ->
         counted = [each for each in flags if not any(0 < n < min_count for n in (each.sum(), (~each).sum()))]
         left_out += len(flags) - len(counted)
         share = night.run.returned[f"clients.test_flagged.{group}"]
-        assert share == pytest.approx(np.concatenate(counted).mean())
+        expected = np.concatenate(counted).mean()
+        if min_count > 1:
+            expected = round(expected, 2 if sum(map(len, counted)) >= 100 + min_count else 1)
+        assert share == pytest.approx(expected)
     assert bool(left_out) == (min_count > 1) == (CaveatKind.FLAGS_MAY_BE_MISSING in kinds_of(night))
     assert CaveatKind.MANY_FALSE_ALARMS in kinds_of(night)
     assert f"{night.run.returned['clients.test_flagged.normal']:.0%} of the normal test" in summary_of(night)
@@ -238,6 +241,29 @@ def test_a_hub_hides_shares_that_tell_a_small_total_or_one_site(impose: Any) -> 
     shares = shares_of([45, 5], [0, 5])
     assert guarded_scores(shares, "test", "abc", is_complete=True) == {**shares, "flagged.marked": 1}
     assert guarded_scores(shares, "test", "ab", is_complete=False) == nominal
+
+
+@pytest.mark.parametrize("samples", [20, 37, 99, 104, 157, 1003, 1250])
+@pytest.mark.parametrize("marked", [[0, 0], [5, 5]], ids=["left out by a site", "shown"])
+def test_a_share_at_a_hub_fits_each_number_of_a_few_further_samples(
+    impose: Any, samples: int, marked: list[int]
+) -> None:
+    def share_of(flagged: int, total: int) -> float:
+        terms = {
+            "flags.nominal": [0.99, 0.01],
+            "flags.normal": [total - flagged, flagged],
+            "flags.marked": marked,
+        }
+        return flagged_shares({name: np.array(each, float) for name, each in terms.items()})["flagged.normal"]
+
+    assert share_of(5, samples) == 5 / samples
+    impose(is_hub=True, least_total=5)
+    shares = {flagged: share_of(flagged, samples) for flagged in range(5, samples - 4)}
+    error = 0.05 if samples < 105 else 0.005
+    assert all(0 < share < 1 and abs(share - n / samples) <= error + 1e-9 for n, share in shares.items())
+    digits = max(len(str(share)) - len("0.") for share in shares.values())
+    for other in range(samples - 4, samples + 5):
+        assert set(shares.values()) <= {round(flagged / other, digits) for flagged in range(other + 1)}
 
 
 @pytest.mark.parametrize("sums", [np.ones(3), np.ones((2, 1)), -np.ones((3, 1)), np.full((3, 1), np.nan), []])

@@ -6,6 +6,7 @@ a threshold. A score exists only if each client of the test has sent its terms.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
@@ -84,7 +85,7 @@ def flagged_shares(total: Mapping[str, Array]) -> dict[str, float]:
     """Return shares such as `flagged.normal` from a sum of `flag_terms`. A group without samples has none.
 
     A hub also applies the highest `min_count` of its sites to the totals. It omits all shares if a group is
-    that small, since the other shares would tell its size.
+    that small, since the other shares would tell its size. It also rounds them: see `_rounded_share`.
     """
     least = floors().least_total
     groups = {
@@ -92,12 +93,25 @@ def flagged_shares(total: Mapping[str, Array]) -> dict[str, float]:
     }
     if NOMINAL not in groups:
         return {}
-    shown = {NOMINAL: groups.pop(NOMINAL)}
+    nominal = groups.pop(NOMINAL)
+    shares = {NOMINAL: float(nominal[1] / nominal.sum())}
     if not has_small_count(np.array([counts.sum() for counts in groups.values()]), least):
-        shown |= {
-            name: each for name, each in groups.items() if each.any() and not has_small_count(each, least)
-        }
-    return {FLAGGED + name: float(counts[1] / counts.sum()) for name, counts in shown.items()}
+        for name, counts in groups.items():
+            if counts.any() and not has_small_count(counts, least):
+                shares[name] = _rounded_share(counts, least)
+    return {FLAGGED + name: share for name, share in shares.items()}
+
+
+def _rounded_share(counts: Array, least: int) -> float:
+    """Return the flagged share, with so few digits that `least` samples more or fewer could give it too.
+
+    An exact share such as 30/157 tells the size of its group. Beside 160 test samples, it reveals a group of
+    three, even if a site has left that one out.
+    """
+    share = float(counts[1] / counts.sum())
+    if least == 1:
+        return share
+    return round(share, int(math.log10(max(counts.sum() - least, 10))))
 
 
 def has_small_count(counts: Array, least: int) -> bool:
