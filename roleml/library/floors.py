@@ -76,6 +76,17 @@ class Floors:
                 "choose another 'target', or a smaller share for 'test'"
             )
 
+    def require_disjoint_windows(self, windows: int) -> None:
+        """Raise ValueError if too few training windows share no row.
+
+        A few overlapping windows are shifted copies of the same readings, which an update would reveal.
+        """
+        if windows < self.least_rows:
+            raise ValueError(
+                f"its rule 'min_count' needs {self.least_rows} training windows that do not overlap; lower "
+                "'window' or 'horizon', raise 'latest', or choose a smaller share for 'test'"
+            )
+
     def require_client_rows(self, rows: int) -> None:
         """Raise ValueError if the client that a run has chosen within the data has too few rows."""
         if rows < self.min_count:

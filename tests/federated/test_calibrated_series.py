@@ -164,6 +164,33 @@ def test_min_count_replaces_a_value_that_is_rare_within_its_series(tmp_path: Pat
 
 
 @pytest.mark.parametrize(
+    "usual",
+    [lambda bed, day: 0, lambda bed, day: bed, lambda bed, day: (bed + day) % 2, lambda bed, day: "none"],
+    ids=["constant", "constant in each series", "flag", "category"],
+)
+def test_min_count_replaces_rare_values_in_a_short_series(
+    tmp_path: Path, monkeypatch: Any, usual: Any
+) -> None:
+    def inputs_with(doses: dict[int, Any]) -> np.ndarray:
+        rows = [
+            {
+                "bed": bed,
+                "day": day,
+                "dose": doses.get(day, usual(bed, day)) if bed == 17 else usual(bed, day),
+            }
+            for bed, day in np.ndindex(40, 9)
+        ]
+        options = {"target": False, "window": 1, "series": "bed", "time_column": "day", "calibrate": "series"}
+        return read(pd.DataFrame(rows), columns=["dose"], shuffle=False, **options).arrays()[0]
+
+    low, high = ("low", "high") if usual(0, 0) == "none" else (50, 100)
+    assert (inputs_with({4: low, 5: high}) != inputs_with({4: high, 5: low})).any()
+    monkeypatch.setenv(FLOORS, "")
+    impose(Floors(active=True, min_count=5, least_rows=5), tmp_path / "floors.json")
+    np.testing.assert_array_equal(inputs_with({4: low, 5: high}), inputs_with({4: high, 5: low}))
+
+
+@pytest.mark.parametrize(
     ("options", "message"),
     [
         ({"series": None}, "name it as 'series'"),

@@ -14,6 +14,7 @@ from roleml.core.logs import warn_once
 from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import LARGEST, Columns
 from roleml.library.data.common.rare_targets import RareTargets
+from roleml.library.data.common.source import Source
 from roleml.library.data.data import Data, shared
 from roleml.library.data.splits.holdout import NO_GROUP
 from roleml.library.data.splits.site_rules import counted_indices
@@ -41,6 +42,12 @@ class ClientTable:
             raise ValueError(f"{data.name} has {source.noun}; statistics and trees need a table")
         if data.targets.y.ndim > 1:
             raise option_error("target", "has several values for a row; choose one column, or set 'task'")
+        filters_rows = client is not None and data.parts.natural and len(data.clients) > 1
+        if filters_rows and floors().min_count > 1 and _lacks_rows(source):
+            raise ValueError(
+                "its rule 'min_count' cannot skip a bad line for one 'client', who may have a single one of "
+                "the skipped rows; remove 'client' or 'bad_lines'"
+            )
         self._data, self._client = data, client
         self._parts: dict[str, Columns] = {}
         self.target = None if source.labels is None else (schema.target or ["target"])[0]
@@ -121,6 +128,12 @@ class ClientTable:
             return take(rows)
         counted = counted_indices(data.parts, part, self._client, rows)
         return RareTargets(take, counted).replace(rows, take(rows))
+
+
+def _lacks_rows(source: Source) -> bool:
+    """Return True if `bad_lines` has skipped rows that a run without that option could read."""
+    grids = source.table.grids if isinstance(source, TableSource) else ()
+    return any(grid.selection and grid.selection.lacks_readable_rows for grid in grids)
 
 
 #: the released name

@@ -24,6 +24,7 @@ from roleml.library.data.series.division import divide_windows
 from roleml.library.data.series.encoded_rows import encoding_rows_once
 from roleml.library.data.series.forecasts import Forecasts
 from roleml.library.data.series.options import check_schema
+from roleml.library.data.series.rare_series import RareAcrossSeries
 from roleml.library.data.series.reconstruction import (
     SHARED_SCALES,
     ScaledByOwner,
@@ -33,7 +34,7 @@ from roleml.library.data.series.reconstruction import (
 )
 from roleml.library.data.series.schemas import series_schema
 from roleml.library.data.series.seasonal import SeasonalWindows
-from roleml.library.data.series.timeline import spans
+from roleml.library.data.series.timeline import count_disjoint_windows, spans
 from roleml.library.data.series.usual_steps import UsualSteps
 from roleml.library.data.series.window_source import NamedSeries, WindowSource, places_in_files
 from roleml.library.data.splits.holdout import group_keys
@@ -162,6 +163,10 @@ class SeriesData(Data):
             share = self._share_with_gathered_targets(part, client)
         else:
             share = super()._make_share(part, client)
+        site = floors()
+        if part == "train" and self.options.window and site.least_rows > 1:
+            length = self.options.window + (self.options.horizon or 0)
+            site.require_disjoint_windows(count_disjoint_windows(share.indices, length, site.least_rows))
         share.take_inputs = encoding_rows_once(share.take_inputs, share.indices)
         return share
 
@@ -317,7 +322,11 @@ class SeriesData(Data):
             indices = self.of_series(indices, series)
             if not len(indices):
                 indices = self.of_series(self._samples_instead_of_training(owner, series), series)
-            self._own_inputs[owner, series] = measure_own_scales(self.source, self.schema.inputs, indices)
+            across = None if series is None else self._rare_across_series("train", owner)
+            read = None if across is None else across.read
+            self._own_inputs[owner, series] = measure_own_scales(
+                self.source, self.schema.inputs, indices, read
+            )
         return self._own_inputs[owner, series]
 
     def _samples_instead_of_training(self, owner: int | None, series: str | None) -> Array:
@@ -341,10 +350,30 @@ class SeriesData(Data):
     def _scaled_reader(self, part: str, owner: int | None, series: str | None) -> Take:
         schema = replace(self.schema, inputs=self.own_inputs(owner, series))
         take = self.source.encoder(schema, self.options)
-        counted = self._counted(part, owner if owner is not None and owner < len(self.clients) else None)
-        # A value that is usual in another series would stand out after this one's scaling.
-        counted = self.of_series(counted, series)
-        return self.source.without_rare_values(take, counted) if len(counted) else take
+        counted = self._counted_of_owner(part, owner)
+        if series is None:
+            return self.source.without_rare_values(take, counted) if len(counted) else take
+        across = self._rare_across_series(part, owner)
+        return take if across is None else across.replace_in_series(take, self.of_series(counted, series))
+
+    def _counted_of_owner(self, part: str, owner: int | None) -> Array:
+        return self._counted(part, owner if owner is not None and owner < len(self.clients) else None)
+
+    def _rare_across_series(self, part: str, owner: int | None) -> RareAcrossSeries | None:
+        """Return the changes of a site's `min_count` that all of a client's series share, if it applies."""
+        if floors().least_rows == 1:
+            return None
+        if (part, owner) not in self._across_series:
+            assert isinstance(self.source, WindowSource)
+            counted = self._counted_of_owner(part, owner)
+            encoder = self.source.encoder(replace(self.schema, inputs=self.own_inputs(owner)), self.options)
+            found = RareAcrossSeries.find(self.source, encoder, counted) if len(counted) else None
+            self._across_series[part, owner] = found
+        return self._across_series[part, owner]
+
+    @cached_property
+    def _across_series(self) -> dict[tuple[str, int | None], RareAcrossSeries | None]:
+        return {}
 
     def _reader_of_all_owners(self, part: str) -> Take:
         """Return a function that reads each sample of a split with the scales of its own client."""

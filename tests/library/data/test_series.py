@@ -379,6 +379,40 @@ def test_min_count_holds_for_the_windows_of_each_split_and_class(impose: Impose)
         read(table, target="state", window=68).arrays()
 
 
+@pytest.mark.parametrize("seed", range(30))
+def test_training_needs_min_count_windows_that_do_not_overlap(impose: Impose, seed: int) -> None:
+    random = np.random.default_rng(seed)
+    window, horizon, stride = (int(random.integers(1, most)) for most in (20, 5, 8))
+    table = counting(meter=np.repeat(["a", "b"], 50))
+    options = {"target": "load", "window": window, "horizon": horizon, "stride": stride, "series": "meter"}
+    options |= {"columns": ["load"], "normalize": False, "latest": int(random.integers(40, 60))}
+    x, y = read(table, **options).arrays()
+    used: set[float] = set()
+    disjoint = 0
+    for rows in np.column_stack([x[:, :, 0], y]).tolist():  # each row has another load
+        if used.isdisjoint(rows):
+            used.update(rows)
+            disjoint += 1
+
+    impose(min_count=disjoint, least_rows=disjoint)
+    assert len(read(table, **options).arrays()[0]) == len(x)
+    impose(min_count=disjoint + 1, least_rows=disjoint + 1)
+    with pytest.raises(ValueError, match=f"needs {disjoint + 1} (training windows that do not overlap|rows)"):
+        read(table, **options).batches()
+
+
+@pytest.mark.parametrize("options", [{"latest": 52}, {"test": 0.54}], ids=["latest", "large test set"])
+@pytest.mark.parametrize(
+    "task", [{"target": "load", "horizon": 1}, {"target": False}], ids=["forecast", "anomalies"]
+)
+def test_six_shifted_copies_of_a_window_do_not_train(impose: Impose, task: Any, options: Any) -> None:
+    impose(min_count=5, least_rows=5)
+    data = read(counting(), window=30, **task, **options)
+    with pytest.raises(ValueError, match="needs 5 training windows that do not overlap; lower 'window'"):
+        data.batches()
+    assert len(data.arrays("test")[0]) >= 5, "a device with few rows still tests a model"
+
+
 def test_own_scales_do_not_tell_a_rare_value(impose: Impose) -> None:
     impose(min_count=5, least_rows=5)
     x, _ = read(counting(alarm=1000 * flagged([30])), target=False, window=3, **WHOLE).arrays()

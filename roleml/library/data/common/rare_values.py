@@ -186,6 +186,11 @@ def _nearest(candidates: list[float], value: float) -> float:
     return min(candidates, key=lambda candidate: abs(candidate - value))
 
 
+def number_blocks(count: int, least: int) -> Array:
+    """Divide `count` items into blocks of `least`, and return each item's block. The last takes the rest."""
+    return np.asarray(np.minimum(np.arange(count) // least, max(count // least - 1, 0)))
+
+
 def without_rare_numbers(take: Take, indices: Array) -> Take:
     """Return a reader like `take` in which no input singles out a few of the samples with these `indices`.
 

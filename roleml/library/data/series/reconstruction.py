@@ -26,16 +26,20 @@ SHARED_SCALES = (
 )
 
 
-def measure_own_scales(source: TableSource, inputs: Sequence[Input], indices: Array) -> list[Input]:
+def measure_own_scales(
+    source: TableSource, inputs: Sequence[Input], indices: Array, read: Take | None = None
+) -> list[Input]:
     """Return the `inputs` with the means and deviations of the rows in these samples.
 
     At a site, rare values are replaced first. Otherwise the scaled usual value would tell their size.
+    `read` returns rows of the table in which some are replaced already.
     """
     rows = input_rows(source, indices)
-    measured = _measure(source, inputs, source.table.rows.__getitem__, rows)
+    read = read or source.table.rows.__getitem__
+    measured = _measure(source, inputs, read, rows)
     if floors().least_rows == 1:
         return measured
-    encoder = Encoder(source.table, measured, normalize=False).without_rare_values(rows)
+    encoder = Encoder(source.table, measured, normalize=False).reading_with(read).without_rare_values(rows)
     return _measure(source, inputs, encoder.read, rows)
 
 

@@ -132,6 +132,16 @@ def covered_positions(ends: Array, length: int) -> Array:
     return np.asarray(first + np.flatnonzero(np.cumsum(changes, dtype=np.int32)))
 
 
+def count_disjoint_windows(ends: Array, length: int, most: int) -> int:
+    """Count the windows with these `ends` that share no position, up to `most`. Each covers `length`."""
+    ends = np.sort(ends)
+    count = earliest = 0
+    while count < most and earliest < len(ends):
+        count += 1
+        earliest = int(np.searchsorted(ends, ends[earliest] + length))
+    return count
+
+
 def last_known(is_known: Array, is_first: Array) -> Array:
     """Return the latest position up to each one that has a value. The search stops at an `is_first`."""
     positions = np.arange(len(is_known), dtype=np.int32)

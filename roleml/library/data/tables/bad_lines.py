@@ -10,6 +10,7 @@ from itertools import compress
 import numpy as np
 
 from roleml.library.data.common.options import ReadOptions
+from roleml.library.data.common.rare_values import number_blocks
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.tables.grid import Chunk, Grid, Selection
 from roleml.library.data.tables.log_times import LogTimes, TimeParser, find_time_column
@@ -73,7 +74,7 @@ def good_rows(scans: Sequence[ScannedRows]) -> list[Array]:
     least = floors().min_count
     if least > 1:
         readable = np.flatnonzero(np.concatenate([scan.is_readable for scan in scans]))
-        blocks = np.minimum(np.arange(len(readable)) // least, max(len(readable) // least - 1, 0))
+        blocks = number_blocks(len(readable), least)
         is_bad[readable] = np.isin(blocks, blocks[is_bad[readable]])
     return np.split(~is_bad, np.cumsum(list(map(len, scans)))[:-1])
 
@@ -117,7 +118,10 @@ def select_rows(scan: ScannedRows, is_kept: Array) -> Grid:
         _report_bad_lines(scan)
     last_good = np.flatnonzero(~scan.is_bad).max(initial=-1)
     numbers = grid.rows_before + np.flatnonzero(is_kept)
-    return replace(grid, chunks=chunks, selection=Selection(numbers, int(len(scan) - 1 - last_good)))
+    selection = Selection(
+        numbers, int(len(scan) - 1 - last_good), lacks_readable_rows=bool((scan.is_readable & ~is_kept).any())
+    )
+    return replace(grid, chunks=chunks, selection=selection)
 
 
 def _report_bad_lines(scan: ScannedRows) -> None:

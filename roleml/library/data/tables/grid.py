@@ -44,6 +44,8 @@ class Selection:
     date_order: str | None = None
     #: True if neither its times nor its modification time place the file in its log, so it counts as old
     is_unplaced: bool = False
+    #: True if a run without these options could read rows that were left out
+    lacks_readable_rows: bool = False
 
 
 @dataclass
@@ -72,6 +74,9 @@ class Grid:
     rows_before: int = 0
     #: None if `chunks` yields all rows of the file
     selection: Selection | None = None
+    #: the positions of the columns that a site must not read, since `bad_lines` has skipped a few of their
+    #: values: see `sparse_columns.py`
+    exposed_columns: Sequence[int] = ()
 
     def note(self, text: str) -> None:
         """Record a note for the user about this table, prefixed with its name, unless it is

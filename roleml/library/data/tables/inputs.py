@@ -15,7 +15,7 @@ from roleml.library.data.common.rare_values import (
     category_replacement,
     number_replacements,
 )
-from roleml.library.data.common.reader_tools import Array, Quoting
+from roleml.library.data.common.reader_tools import Array, Quoting, blocks
 from roleml.library.data.common.schema import Input
 from roleml.library.data.common.strings import some
 from roleml.library.data.splits.targets import positions
@@ -36,7 +36,6 @@ class Encoder:
 
         With `normalize`, numbers are standardised. Unknown categories are reported in `self.warnings`.
         """
-        self._rows = table.rows
         #: returns a copy of the table's rows with some indices, as `encode` takes them
         self.read: Take = table.rows.__getitem__
         #: the places of each column in a row
@@ -110,8 +109,11 @@ class Encoder:
     def without_rare_values(self, indices: Array) -> Encoder:
         """Return an encoder in which no input singles out a few of these rows: see `rare_values.py`."""
         replacements = number_replacements(self.read, indices, self._from, self._fill)
-        for at, inputs in self._categories:
-            replacement = category_replacement(self._rows[indices, at], inputs)
+        places = [at for at, _ in self._categories]
+        read_codes = (self.read(block)[:, places] for block in blocks(indices))
+        codes = np.concatenate([np.empty((0, len(places))), *read_codes])
+        for column, (at, inputs) in enumerate(self._categories):
+            replacement = category_replacement(codes[:, column], inputs)
             if replacement:
                 replacements[at] = replacement
         changed = ChangedRows(self.read, indices, replacements, self._from)
@@ -119,8 +121,12 @@ class Encoder:
             return self
         names = [name for name, places in self._places.items() if not changed.columns.isdisjoint(places)]
         warn_owner(f"the rule 'min_count' replaces rare values in the columns {some(names)}")
+        return self.reading_with(changed)
+
+    def reading_with(self, read: Take) -> Encoder:
+        """Return a copy that gets the table's rows from another function."""
         encoder = copy.copy(self)
-        encoder.read = changed
+        encoder.read = read
         return encoder
 
     def _warn_of_unknown_categories(self, table: Table, name: str, is_known: Array) -> None:

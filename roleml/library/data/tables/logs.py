@@ -24,6 +24,7 @@ from roleml.library.data.tables.grid import Grid, Selection
 from roleml.library.data.tables.log_times import LogTimes, renamed_keys
 from roleml.library.data.tables.named_columns import SPLIT_NAMES
 from roleml.library.data.tables.permitted_columns import permitted_grid
+from roleml.library.data.tables.sparse_columns import skip_enough_values
 from roleml.library.data.tables.text_file import BAD_LINE_SHARE, open_bytes
 
 #: At least so many lines of a log are read, so that they show its format and its usual step.
@@ -83,7 +84,10 @@ def _open_written(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
         scan_rows(grid, options if is_text else strict)
         for grid, is_text in zip(grids, are_texts, strict=True)
     ]
-    return list(map(select_rows, scans, good_rows(scans)))
+    masks = good_rows(scans)
+    if not options.window:  # windows give no exact sums
+        masks = skip_enough_values(pieces, scans, masks, options)
+    return list(map(select_rows, scans, masks))
 
 
 def _ends_of_logs(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid] | None:

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
+from roleml.library.data.common.rare_values import number_blocks
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.strings import key_of
@@ -36,7 +37,7 @@ def invalid_rows(values: Array, low: float, high: float) -> Array:
         return np.asarray(is_outside)
     count = np.count_nonzero(~np.isnan(values))
     order = np.argsort(values, kind="stable")[:count]
-    blocks = np.minimum(np.arange(count) // least, max(count // least - 1, 0))
+    blocks = number_blocks(int(count), least)
     is_outside[order] = np.isin(blocks, blocks[is_outside[order]])
     return np.asarray(is_outside)
 
