@@ -26,7 +26,7 @@ from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.data.common.options import column_options
 from roleml.library.floors import Floors
-from roleml.runs.config_reader import is_class, is_named, options_of
+from roleml.runs.config_reader import element_of, is_class, is_named, options_of
 from roleml.shared.collections.nested import mapping_at, value_at
 from roleml.shared.units import ago
 
@@ -272,6 +272,10 @@ def _min_count_objections(settings: DeviceSettings, run: Proposal) -> Iterator[s
         size = reading.get("batch_size", DEFAULT_BATCH_SIZE if reading.get("part") == "train" else least)
         if reading.get("part", "train") == "train" and isinstance(size, int) and size < least:
             yield f"needs batches of {least} rows, since a gradient reveals fewer; raise 'batch_size'"
+    datasets = [element_of(role, "dataset") for role in run.own if not is_class(role, "tester")]
+    for reading in readings_in(datasets):
+        if reading.get("window") and reading.get("part", "train") != "train":
+            yield "lets only the windows of the training set train; write 'part: train' for the 'dataset'"
 
 
 def _has_strong_noise(settings: DeviceSettings, run: Proposal) -> bool:

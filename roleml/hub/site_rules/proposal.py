@@ -14,7 +14,7 @@ from typing import Any
 from roleml.hub.common.site_use import SANDBOX, Use
 from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
-from roleml.library.data.common.options import columns_named, log_options_in_use
+from roleml.library.data.common.options import ReadOptions, columns_named, log_options_in_use
 from roleml.library.frameworks.scikit_learn.options import UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.runs.config_reader import (
@@ -30,6 +30,8 @@ from roleml.shared.collections.nested import mapping_at, value_at
 from roleml.shared.units import counted
 
 DEFAULT_BATCH_SIZE = 32
+#: If a smaller share of the rows trains, the owner is told that share.
+_USUAL_TRAINING_SHARE = 0.5
 #: the first argument of the constructors `data` and `columns`, `table`, and `images`
 SOURCES = ("source", "file", "folder")
 PEER = "roleml.library.architectures.gossip.Peer"
@@ -155,14 +157,18 @@ class Proposal:
         trainers = [role for role in self.own if is_class(role, "epoch") or is_class(role, "record-trainer")]
         options = {"roles": [options_of(role) for role in (*self.own, *self.at_hub)]}
         steps = [each.value for each in values_in(options) if LOCAL_STEPS in each.path]
+        readings = list(readings_in([element_of(role, "dataset") for role in self.own]))
+        few_rows = " or ".join(dict.fromkeys(filter(None, map(_describe_few_training_rows, readings))))
         if not steps:
-            return "trains on all training rows" if trainers else ""
-        datasets = [element_of(role, "dataset") for role in self.own]
-        sizes = [reading.get("batch_size", DEFAULT_BATCH_SIZE) for reading in readings_in(datasets)]
-        if not sizes or not all(isinstance(number, int) for number in (*steps, *sizes)):
-            return "may train on as little as one batch"
-        rows = counted(min(steps) * min(sizes), "row")
-        return f"trains on about {rows}, in {counted(min(steps), 'step')}"
+            return f"trains on {few_rows or 'all training rows'}" if trainers else ""
+        sizes = [reading.get("batch_size", DEFAULT_BATCH_SIZE) for reading in readings]
+        if sizes and all(isinstance(number, int) for number in (*steps, *sizes)):
+            has_windows = any(reading.get("window") for reading in readings)
+            samples = counted(min(steps) * min(sizes), "window" if has_windows else "row")
+            text = f"trains on about {samples}, in {counted(min(steps), 'step')}"
+        else:
+            text = "may train on as little as one batch"
+        return f"{text}, from {few_rows}" if few_rows else text
 
     def _configured_rounds(self) -> int | None:
         """Return the largest option `rounds` of the run's roles, or None if they have none."""
@@ -176,6 +182,18 @@ class Proposal:
         if not per_reader or not all(is_complete for _, is_complete in per_reader):
             return None
         return list(dict.fromkeys(name for names, _ in per_reader for name in names))
+
+
+def _describe_few_training_rows(reading: Mapping[str, Any]) -> str:
+    """Describe the training rows if `latest` or a large held-out share makes them few, or else return ""."""
+    held_out = [reading.get(part, getattr(ReadOptions, part)) for part in ("validation", "test")]
+    share = 1 - sum(each for each in held_out if isinstance(each, int | float) and 0 < each < 1)
+    latest = reading.get("latest")
+    if not isinstance(latest, int | float) or not 0 < latest < math.inf:
+        return f"about {share:.0%} of the rows" if share < _USUAL_TRAINING_SHARE else ""
+    if reading.get("group"):  # whole series are held out
+        return f"at most the latest {counted(int(latest), 'row')} of each series"
+    return f"about {round(share * latest):,} of the latest {counted(int(latest), 'row')} of each series"
 
 
 def _model_name(role: Any) -> str:

@@ -519,6 +519,20 @@ def test_no_run_reads_a_row_twice(reader: Any, reason: str) -> None:
             "trains on about 64 rows, in 2 steps",
         ),
         (network_run(), "trains on all training rows"),
+        (network_run(test=0.85), "trains on about 5% of the rows"),
+        (network_run(window=3, latest=52), "trains on about 36 of the latest 52 rows of each series"),
+        (
+            network_run(window=3, latest=900, test=0.8),
+            "trains on about 90 of the latest 900 rows of each series",
+        ),
+        (
+            network_run(window=3, latest=52, group="ward"),
+            "trains on at most the latest 52 rows of each series",
+        ),
+        (
+            network_run(window=3, latest=52, local_steps=2),
+            "trains on about 64 windows, in 2 steps, from about 36 of the latest 52 rows of each series",
+        ),
         (trees(), ""),
     ],
 )
