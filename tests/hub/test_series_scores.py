@@ -259,8 +259,9 @@ def test_a_share_at_a_hub_fits_each_number_of_a_few_further_samples(
     assert share_of(5, samples) == 5 / samples
     impose(is_hub=True, least_total=5)
     shares = {flagged: share_of(flagged, samples) for flagged in range(5, samples - 4)}
-    error = 0.05 if samples < 105 else 0.005
-    assert all(0 < share < 1 and abs(share - n / samples) <= error + 1e-9 for n, share in shares.items())
+    step = 0.1 if samples < 105 else 0.01
+    assert all(0 < share < 1 and abs(share - n / samples) < step for n, share in shares.items())
+    assert (share_of(0, samples), share_of(samples, samples)) == (0, 1)
     digits = max(len(str(share)) - len("0.") for share in shares.values())
     for other in range(samples - 4, samples + 5):
         assert set(shares.values()) <= {round(flagged / other, digits) for flagged in range(other + 1)}

@@ -19,6 +19,7 @@ from roleml.hub.at_user.packing import Draft
 from roleml.runs.settings import SettingError, settings
 from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation import Experiment
+from tests.programs import run_program
 
 pytestmark = pytest.mark.extra
 
@@ -97,11 +98,13 @@ def test_an_option_of_1_3_0_leaves_its_short_name_to_the_user_in_a_file_of_1_2_0
     }
 
 
-def test_simulate_warns_that_a_short_name_sets_the_option(capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.slow
+def test_simulate_warns_once_that_a_short_name_sets_the_option() -> None:
     Path("log.csv").write_text("load,state\n" + "".join(f"{row % 7},{'ab'[row % 2]}\n" for row in range(200)))
     file = write(algorithm=ALGORITHM, data="log.csv", target="state", window=12)
-    assert main(["simulate", str(file), "--set", "window=3", "-o", "run", "-q"]) == 0
-    assert "'window' sets 'federated.window', and not 'algorithm.options.window'" in capsys.readouterr().err
+    code, output = run_program(Path.cwd(), "roleml", "simulate", str(file), "--set", "window=3", "-o", "run")
+    assert code == 0, output
+    assert output.count("'window' sets 'federated.window', and not 'algorithm.options.window'") == 1, output
     windows = windows_in(load_yaml("run/config.yaml"))
     assert (windows["algorithm"], windows["dataset"]) == (1, 3)
 
@@ -140,9 +143,11 @@ def test_window_sets_the_argument_of_the_users_algorithm(algorithm: Any) -> None
 
 
 def test_a_submission_gives_a_short_name_the_same_meaning() -> None:
-    draft = Draft.read(write(algorithm=ALGORITHM), None, {"window": 3, "stride": 2}, {})
+    draft = Draft.read(write(algorithm=ALGORITHM), None, {"window": 3, "resample": "1h"}, {})
     assert draft.role_settings == {"window": 3}
-    assert (draft.options.get("window"), draft.options["stride"]) == (None, 2)
+    assert (draft.options.get("window"), draft.options["resample"]) == (None, "1h")
+    draft = Draft.read(write(algorithm=ALGORITHM), None, {"window": 3, "stride": 2}, {})
+    assert (draft.role_settings, draft.options["window"], draft.options["stride"]) == ({}, 3, 2)
     draft = Draft.read(write(algorithm=ALGORITHM), None, {}, {}).with_options(window=5)
     assert (draft.role_settings, draft.options["window"]) == ({}, 5)
 

@@ -31,7 +31,7 @@ from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.library.floors import Floors
 from roleml.names import SHORT_NAMES
 from roleml.shared.importing import load_definition
-from tests.hub.sites import network_run, trees
+from tests.hub.sites import network_run, schema, trees
 
 pytest.importorskip("dp_accounting")
 
@@ -507,6 +507,24 @@ def test_no_run_reads_a_row_twice(reader: Any, reason: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("reader", "reason"),
+    [
+        (role(window=3), ""),
+        (role(window=3, part="train"), ""),
+        (role(window=3, part="test"), "lets only the windows of the training set train"),
+        (role(window=3, part="validation"), "lets only the windows of the training set train"),
+        (role("tester", window=3, part="test"), ""),
+    ],
+)
+def test_only_the_set_whose_windows_are_counted_may_train(reader: Any, reason: str) -> None:
+    assert_verdict(site(min_count=5), run(reader), reason)
+
+
+def window_run(**options: Any) -> dict[str, Any]:
+    return network_run(window=3, schema={**schema(), "window": 3, "shape": [3, 1]}, **options)
+
+
+@pytest.mark.parametrize(
     ("study", "expected"),
     [
         (network_run(local_steps=1, batch_size=5), "trains on about 5 rows, in 1 step"),
@@ -520,17 +538,17 @@ def test_no_run_reads_a_row_twice(reader: Any, reason: str) -> None:
         ),
         (network_run(), "trains on all training rows"),
         (network_run(test=0.85), "trains on about 5% of the rows"),
-        (network_run(window=3, latest=52), "trains on about 36 of the latest 52 rows of each series"),
+        (window_run(latest=52), "trains on about 36 of the latest 52 rows of each series"),
         (
-            network_run(window=3, latest=900, test=0.8),
+            window_run(latest=900, test=0.8),
             "trains on about 90 of the latest 900 rows of each series",
         ),
         (
-            network_run(window=3, latest=52, group="ward"),
+            window_run(latest=52, group="ward"),
             "trains on at most the latest 52 rows of each series",
         ),
         (
-            network_run(window=3, latest=52, local_steps=2),
+            window_run(latest=52, local_steps=2),
             "trains on about 64 windows, in 2 steps, from about 36 of the latest 52 rows of each series",
         ),
         (trees(), ""),

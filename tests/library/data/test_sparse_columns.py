@@ -1,4 +1,4 @@
-"""Under `min_count`, two studies with and without `bad_lines` differ by no value of a column, or by enough."""
+"""Under `min_count`, studies with and without `bad_lines` differ by no value of a column, or by enough."""
 
 from __future__ import annotations
 
