@@ -28,6 +28,7 @@ UNIT     := --hypothesis-profile quick -m "not broker and not slow and not extra
 WINDOWS  ?= .venv-windows
 # What runs with other versions than the pinned ones.
 PART     := tests/messaging tests/broker tests/library
+NEWEST_PYTHON ?= python3.15
 DIST     ?= dist
 # The tests of a file share their fixtures, so they run in one process. Many tests wait, so there are more processes
 # than cores. tests/durations.py sorts the files, with long ones first. tests/second_try.py says which failed tests are
@@ -39,7 +40,7 @@ BIN      := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit check test test-code test-system test-long test-gpu test-windows combinations mutants test-newest test-oldest test-part test-brokers update release faults histories soak compose fuzz broker browser bubblewrap node lint lint-node format examples bench papers docs notebook schema clean
+.PHONY: help demo unit check test test-code test-system test-long test-gpu test-windows combinations mutants test-newest test-newest-python test-oldest test-part test-brokers update release faults histories soak compose fuzz broker browser bubblewrap node lint lint-node format examples bench papers docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -104,6 +105,10 @@ mutants: $(VENV)/.dev broker ## count the wrong changes that the tests notice, a
 test-newest: ## messaging, broker, library and framework tests with the newest versions that pyproject.toml allows
 	@rm -rf .venv-newest
 	@$(MAKE) --no-print-directory test-part VENV=.venv-newest VERSIONS=/dev/null PART='$(PART) tests/frameworks'
+
+test-newest-python: ## the runtime's quick tests and tests/newest_python, with NEWEST_PYTHON=python3.15
+	@$(MAKE) --no-print-directory .venv-python/.demo unit VENV=.venv-python PYTHON='$(NEWEST_PYTHON)' \
+	  TESTS='tests/shared tests/messaging tests/core tests/testing tests/newest_python'
 
 test-oldest: $(BIN)/uv ## messaging, broker and library tests with the oldest versions that it allows (ten minutes)
 	@rm -rf .venv-oldest
@@ -221,7 +226,7 @@ schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, e
 	$(BIN)/python docs/tools/generate.py
 
 clean: ## delete .venv, caches and build output, but not runs/
-	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest .venv-oldest $(WINDOWS) build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants examples/*/node_modules
+	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest .venv-python .venv-oldest $(WINDOWS) build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants examples/*/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A stamp per set of packages: a second run finds it newer than the versions and starts at once. The build backend

@@ -31,6 +31,8 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: make demo unit
+      - if: matrix.python == '3.15'
+        run: make unit TESTS=tests/newest_python
 
   windows:
     name: the tests of make unit (Python ${{ matrix.python }}, Windows)
