@@ -6,6 +6,7 @@ program that works. It is a warning when the role is added to an actor, and a no
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import logging
 from collections.abc import Iterator
@@ -24,12 +25,26 @@ from roleml.core.role.channels import (
     reject_deferred,
 )
 from roleml.core.role.declarations import REGISTRIES, Declarations, declarations_of
+from roleml.core.role.overrides import as_written
 from roleml.shared.interfaces import Runnable
 
 logger = logging.getLogger("roleml.actor")
 
 #: the attributes that `Role.attach` sets on an instance
 _ATTACHED = ("_name", "_base", "_logger")
+#: the attributes of `Role` through which the runtime and the role's other methods reach it or its actor
+_USED_BY_ROLEML = (
+    "name",
+    "base",
+    "ctx",
+    "profile",
+    "id",
+    "logger",
+    "attach",
+    "quiescent",
+    "call",
+    "call_task",
+)
 #: the attribute of a role class with the names in its body that its registries have replaced
 _REPLACED = "__roleml_replaced_names__"
 
@@ -41,17 +56,18 @@ def check_class(cls: type, table: Declarations) -> None:
 
     Only the class's own methods are checked for `async` and `yield`, since it may wrap those of a mixin.
     """
+    body = vars(cls)
     channels = {*table.methods, *table.events.values()}
     others = {*table.elements.values(), *chain.from_iterable(table.plugin_attributes.values())}
+    others |= {name for name, value in body.items() if isinstance(value, dataclasses.Field)}
     for name in (*REGISTRIES, *_ATTACHED):
         if name in channels or (name in others and name in REGISTRIES):
             raise TypeError(_describe_unusable_name(cls, name, is_channel=name in channels))
-    body = vars(cls)
     for name in table.methods.keys() & body.keys():
         if name in table.event_handlers or name in table.member_handlers:
-            reject_deferred(body[name])
+            reject_deferred(as_written(body[name]))
         else:
-            reject_async(body[name])
+            reject_async(as_written(body[name]))
     if Runnable in cls.__mro__:
         reject_deferred(body.get("run"))
     if replaced := _own_uses(cls, REGISTRIES):
@@ -107,6 +123,12 @@ def _find_mistakes(cls: type) -> Iterator[str]:
         for name in (*replaced, *_own_uses(owner, REGISTRIES), *_own_uses(owner, _ATTACHED)):
             yield _describe_replacement(owner, name)
     table = declarations_of(cls)
+    for attribute in (*table.methods, *table.events.values(), *table.elements.values()):
+        if attribute in _USED_BY_ROLEML:
+            yield (
+                f"{cls.__qualname__}.{attribute} hides Role.{attribute}, which RoleML needs; rename the "
+                f"attribute. A channel can keep its name, as in @rml.Service({attribute!r})"
+            )
     for attribute, methods in table.methods.items():
         owner = table.of(attribute).owner or cls
         for mark in getattr(methods[0], REPLACED_MARKS, ()):

@@ -45,15 +45,25 @@ def takes_entries(override: Method, parents: Sequence[Method]) -> bool:
     if second.name == "payloads":
         return False
     known = _parameter_names(parents[0])
-    return first.name in known and (second.name in known or second.default is not second.empty)
+    if first.name in known:
+        return second.name in known or second.default is not second.empty
+    own = _parameter_names(override)
+    has_added_options = bool(known) and known < own and len(own) > 2
+    return has_added_options and first.default is not first.empty
 
 
 def _fixed_signature(method: Any, parents: Sequence[Method]) -> inspect.Signature | None:
-    """Return the signature behind a method's decorators, or None if the method itself takes `*args`."""
+    """Return the signature behind a method's decorators, or None if the method itself takes `*args`.
+
+    It is also None behind a wrapper that takes no keywords, and so cannot pass on a message's entries.
+    """
     while isinstance(method, FunctionType) and method not in parents:
         signature = signature_of(method, follow_wrapped=False)
-        if all(each.kind is not each.VAR_POSITIONAL for each in signature.parameters.values()):
+        kinds = {each.kind for each in signature.parameters.values()}
+        if inspect.Parameter.VAR_POSITIONAL not in kinds:
             return signature
+        if inspect.Parameter.VAR_KEYWORD not in kinds:
+            return None
         method = getattr(method, "__wrapped__", None)
     return None
 
@@ -69,7 +79,7 @@ def make_expandable(method: Method, expansions_of: Callable[[type], Mapping[Meth
 
     A mixin's method may override an expanded handler in one class, and an ordinary method in another.
     """
-    if vars(method).get(_EXPANDABLE) == method:
+    if as_written(method) is not method:
         return method
 
     @functools.wraps(method)
@@ -80,9 +90,15 @@ def make_expandable(method: Method, expansions_of: Callable[[type], Mapping[Meth
     return expandable
 
 
+def as_written(method: Any) -> Any:
+    """Return a method without the wrapper of `make_expandable`, if it has one."""
+    is_wrapper = isinstance(method, FunctionType) and vars(method).get(_EXPANDABLE) == method
+    return vars(method)["__wrapped__"] if is_wrapper else method
+
+
 def expand_override(expandable: Method, parents: Sequence[Method], *, is_event_handler: bool) -> Method:
     """Return the expanded handler for a result of `make_expandable`."""
-    method = vars(expandable)["__wrapped__"]
+    method = as_written(expandable)
     originals = [inspect.unwrap(parent) for parent in parents]
 
     @functools.wraps(method)
@@ -108,8 +124,13 @@ def are_values(role: object, method: Method, first: Mapping[Any, Any], second: M
         signature_of(method).bind(*[None] * 4)
     except TypeError:
         return False
-    if any(value is first or value is second for value in override.values):
+    if any(_is_derived_from(first, value) or _is_derived_from(second, value) for value in override.values):
         return True
     keys, accepted = {*first, *second} - {ROUND_HINT}, accepted_names(method)
     is_message = not keys.isdisjoint(_parameter_names(method)) and (accepted is None or keys <= accepted)
     return not is_message
+
+
+def _is_derived_from(mapping: Mapping[Any, Any], value: object) -> bool:
+    """Return True if `mapping` is the value itself, or has the same keys, as a changed copy does."""
+    return mapping is value or (isinstance(value, Mapping) and bool(value) and mapping.keys() == value.keys())

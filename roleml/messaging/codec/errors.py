@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections import defaultdict, deque
 from collections.abc import ItemsView, Iterator, KeysView, ValuesView
+from types import CoroutineType
 from typing import Any
 
 from roleml.messaging.exceptions import EncodeError
@@ -24,9 +25,7 @@ class Refused(Exception):
         path = _path(root, self.value)
         return EncodeError(
             f"cannot send {path or 'a value'} of type {type_name}{': ' if self.reason else ''}{self.reason}. "
-            f"Ways out: {_conversion(self.value)}; or decorate its class with @register_dataclass or "
-            "@register_named_tuple; or, where every peer is trusted with running code here, set "
-            "allow_pickle: true in the configuration of both actors",
+            f"{_advice(self.value)}",
             path=path,
             type_name=type_name,
         )
@@ -35,6 +34,16 @@ class Refused(Exception):
 def full_name(kind: type) -> str:
     """Return the name of a type, with its module unless it is built in."""
     return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+
+
+def _advice(value: object) -> str:
+    if isinstance(value, CoroutineType):
+        return f"{value.__qualname__} is an async function; write it without 'async', or use asyncio.run()"
+    return (
+        f"Ways out: {_conversion(value)}; or decorate its class with @register_dataclass or "
+        "@register_named_tuple; or, where every peer is trusted with running code here, set "
+        "allow_pickle: true in the configuration of both actors"
+    )
 
 
 def _conversion(value: object) -> str:

@@ -7,6 +7,7 @@ import dataclasses
 import functools
 import json
 import logging
+from contextlib import closing
 
 import pytest
 
@@ -17,6 +18,8 @@ from roleml.core.role.channels import Event, EventHandler, MemberHandler, Servic
 from roleml.core.role.declarations import REGISTRIES
 from roleml.core.role.elements import Element
 from roleml.core.role.mistakes import warnings_about
+from roleml.messaging.codec import Codec
+from roleml.messaging.exceptions import EncodeError
 from roleml.shared.interfaces import Runnable
 from tests.actors import Actors, Emitter, Probe, wait_until
 from tests.core.role.hierarchies import logged
@@ -103,6 +106,22 @@ def test_a_channel_under_a_taken_name_is_rejected(name, declare) -> None:
 def test_an_element_under_a_taken_name_is_rejected() -> None:
     with pytest.raises(TypeError, match="the name 'events' is taken"):
         type("Log", (Role,), {"events": Element(list)})
+
+
+def test_a_field_of_a_dataclass_under_a_taken_name_is_rejected() -> None:
+    with pytest.raises(TypeError, match="the name 'tasks' is taken"):
+
+        @dataclasses.dataclass
+        class Queue(Role):
+            tasks: list[str] = dataclasses.field(default_factory=list)
+
+
+@pytest.mark.parametrize("name", ["id", "base", "call", "logger"])
+@pytest.mark.parametrize("declare", [Service, lambda _: Event("news"), lambda _: Element(list)])
+def test_a_declaration_that_hides_a_part_of_role_gets_a_warning(name, declare) -> None:
+    cls = type("Own", (Role,), {name: declare(lambda self, caller, args, payloads: None)})
+    (warning,) = warnings_about(cls)
+    assert warning.startswith(f"Own.{name} hides Role.{name}")
 
 
 def test_a_channel_may_have_a_taken_name_if_its_method_has_another(actors: Actors, caplog) -> None:
@@ -197,6 +216,25 @@ def test_an_async_override_of_a_service_is_rejected() -> None:
     parent = type("Parent", (Role,), {"ask": Service("ask")(lambda self, caller, args, payloads: None)})
     with pytest.raises(TypeError, match="is an async function"):
         type("Child", (parent,), {"ask": coroutine})
+
+
+def test_an_expanded_override_is_rejected_like_any_other() -> None:
+    async def ask(self, caller, job): ...
+
+    def on_outcome(self, source, job):
+        yield
+
+    parent = type("Parent", (Role,), {"ask": Service("ask", expand=True)(lambda self, caller, job: None)})
+    with pytest.raises(TypeError, match="ask is an async function"):
+        type("Child", (parent,), {"ask": ask})
+    with pytest.raises(TypeError, match="on_outcome is a generator"):
+        type("Child", (Monitor,), {"on_outcome": on_outcome})
+
+
+def test_the_result_of_an_async_function_cannot_be_sent_and_the_error_says_why() -> None:
+    result = coroutine(None)
+    with closing(result), pytest.raises(EncodeError, match="coroutine is an async function; write it"):
+        Codec().encode(result)
 
 
 @DEFERRED

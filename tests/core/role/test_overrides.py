@@ -76,6 +76,8 @@ def test_an_override_with_its_parents_parameters_gets_the_entries(actors: Actors
         (lambda self, caller, **options: options, {"freeze": True}),
         (lambda self, caller, freeze, **options: freeze, True),
         (lambda self, caller, freeze, verbose=False: freeze, True),
+        (lambda self, caller, verbose=False, reset=False, freeze=False: freeze, True),
+        (lambda self, caller, meta, data, reset=False, freeze=False: meta, {"freeze": True}),
         (lambda self, caller, args, payloads: args, {"freeze": True}),
         (lambda self, caller, reset, payloads=None: reset, {"freeze": True}),
         (lambda self, caller, reset, rest: reset, {"freeze": True}),
@@ -91,12 +93,29 @@ def test_the_parameters_decide_between_entries_and_dicts(override, result) -> No
 @pytest.mark.parametrize(
     "message", [{"weights": {"options": 1}, "options": {}}, {"weights": {}, "options": {}}]
 )
-def test_an_override_can_pass_two_dicts_to_its_parent_as_values(actors: Actors, message) -> None:
+@pytest.mark.parametrize("change", [lambda value: value, dict], ids=["the same", "copies"])
+def test_an_override_can_pass_two_dicts_to_its_parent_as_values(actors: Actors, message, change) -> None:
     class Child(Trainer):
         def merge(self, caller, weights=None, options=None):
-            return super().merge(caller, weights, options)
+            return super().merge(caller, change(weights), change(options))
 
     assert host(actors, Child()).call("trainer", "merge", message) == tuple(message.values())
+
+
+def test_a_decorator_that_takes_no_keywords_keeps_getting_the_dicts() -> None:
+    def unpacked(method):
+        @functools.wraps(method)
+        def wrapper(self, caller, *message):
+            return method(self, caller, **message[0], **message[1])
+
+        return wrapper
+
+    class Child(Trainer):
+        @unpacked
+        def train(self, caller, reset=False, freeze=False):
+            return reset, freeze
+
+    assert Child().train(CALLER, {"freeze": True}, {}) == (False, True)
 
 
 def test_calls_that_an_override_makes_to_its_own_role_are_messages(actors: Actors) -> None:
