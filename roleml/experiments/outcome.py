@@ -55,7 +55,7 @@ class Outcome:
     real_seconds: float | None = None
     #: how many local workers ran, and why they were not forked; empty if the run has asked for none
     workers_note: str = ""
-    #: A text for each event handler, member handler, callback and unread task that has failed.
+    #: A text for each event handler, member handler, callback, `stop()` and unread task that has failed.
     #: Cancellations and simulated crashes do not count.
     failures: Sequence[str] = ()
 

@@ -51,7 +51,9 @@ class HostedRole(Generic[R]):
         """Start a task of the role, and return its invocation. Raises the errors of `Role.call_task`."""
         return self._tester.call_task(self.role.id, channel_name, args, payloads)
 
-    def events(self, channel_name: str, count: int = 1, *, timeout_s: float = TIMEOUT_S) -> list[Message]:
+    def events(
+        self, channel_name: str, count: int = 1, *, timeout_s: float | None = TIMEOUT_S
+    ) -> list[Message]:
         """Wait until the role has emitted `count` events on a channel. Return all of them since its start.
 
         With ``count=0``, this returns those emitted so far. A failure during the wait is raised immediately.
@@ -76,7 +78,7 @@ class HostedRole(Generic[R]):
             )
         return list(received)
 
-    def wait_for_run(self, timeout_s: float = TIMEOUT_S) -> None:
+    def wait_for_run(self, timeout_s: float | None = TIMEOUT_S) -> None:
         """Wait until ``run()`` of the role has returned. Its failure, or any other, is raised immediately.
 
         Raises:
@@ -118,9 +120,10 @@ def hosted(
 ) -> Iterator[HostedRole[R]]:
     """Host one role on a private embedded broker, for a test.
 
-    When the block ends, all actors stop. The first failure that nobody has read is then raised: that of a
-    ``run()``, an event handler, a member handler or a task, also of a member. If the block itself raises an
-    error, those failures become its notes.
+    The block begins when the member handlers have got ``"joined"``. When it ends, unfinished work gets five
+    seconds. Then tasks are cancelled, and all actors stop. The first failure that nobody has read is raised:
+    that of ``run()``, ``stop()``, an event handler, a member handler or a task, also of a member. If the
+    block itself raises an error, those failures become its notes.
 
     Args:
         members: the roles in each relationship. Each gets an actor, such as ``server1``, and starts first.
@@ -153,13 +156,14 @@ def hosted(
             actor.wait_for_members(TIMEOUT_S)
             actor.start()
         host.start()
+        actors.await_member_handlers()
         yield handle
-        actors.await_finite_runs(member_roles)
+        has_finished = actors.finish_work()
     except BaseException as error:
-        for text, _ in actors.stop(has_failed=True):
+        for text, _ in actors.stop(breaks_off=True):
             add_note(error, text)
         raise
-    actors.raise_first(actors.stop(has_failed=False))
+    actors.raise_first(actors.stop(breaks_off=not has_finished))
 
 
 def _require_role(value: object, what: str) -> None:
@@ -188,6 +192,8 @@ def _place(
     members: Mapping[str, Iterable[Role]],
 ) -> tuple[dict[str, list[RoleInstanceID]], dict[RoleInstanceID, Role]]:
     """Give each member an id. Return the relationships, and the roles by id. One may be in several."""
+    if not isinstance(members, Mapping):
+        raise TypeError("members must map relationships to lists of roles, as in {'server': [FakeServer()]}")
     relationships: dict[str, list[RoleInstanceID]] = {}
     roles: dict[RoleInstanceID, Role] = {}
     for relationship, listed in members.items():

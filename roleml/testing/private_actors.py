@@ -10,20 +10,23 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from functools import partial
 
-from roleml.core.actor.actor import Actor, failures_of
-from roleml.core.actor.error_translation import is_unreachable
+from roleml.core.actor.actor import Actor, await_handlers, await_member_handlers, failures_of, mailbox_of
+from roleml.core.actor.error_translation import is_cancellation, is_unreachable
 from roleml.core.actor.failures import HandlerFailure, unnoticed_failures
 from roleml.core.actor.runnables import GRACE_S, has_own_stop
 from roleml.core.context import ActorProfile, Contacts, Context, Relationships, RoleInstanceID
 from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.core.role.base import Role
+from roleml.messaging.envelope import Kind
+from roleml.messaging.requests import Pending
+from roleml.shared.deadline import Deadline
 from roleml.shared.errors import add_note
 from roleml.shared.interfaces import Runnable
 
 #: The interval at which a wait looks for failed handlers, which notify nobody.
 _CHECK_S = 0.05
-#: The time for each actor to stop after the test itself has failed.
-_BROKEN_OFF_S = 1.0
+#: The time for work that may never end by itself, and for each actor's stop after work was broken off.
+_BRIEF_S = 1.0
 
 
 class PrivateActors:
@@ -54,13 +57,13 @@ class PrivateActors:
             self.ended_runs[role_id] = error
             self.changed.notify_all()
 
-    def wait_until(self, condition: Callable[[], object], timeout_s: float) -> bool:
+    def wait_until(self, condition: Callable[[], object], timeout_s: float | None) -> bool:
         """Wait for a condition, and return False after the timeout. A failure meanwhile is raised instead."""
-        end_s = time.monotonic() + timeout_s
+        deadline = Deadline(timeout_s)
         with self.changed:
             while not condition():
                 self.raise_failures()
-                if time.monotonic() >= end_s:
+                if deadline.exhausted:
                     return False
                 self.changed.wait(_CHECK_S)
         return True
@@ -82,31 +85,55 @@ class PrivateActors:
                 add_note(first, text)
             raise first
 
-    def await_finite_runs(self, role_ids: Iterable[RoleInstanceID]) -> None:
-        """Give ``run()`` of these roles some time to return, unless they have their own ``stop()``."""
-        roles: dict[RoleInstanceID, object] = {
-            each: self._actors[each].roles.get(each.instance_name) for each in role_ids
-        }
-        awaited = {
-            each for each, role in roles.items() if isinstance(role, Runnable) and not has_own_stop(role)
-        }
-        with self.changed:
-            self.changed.wait_for(lambda: awaited <= self.ended_runs.keys(), GRACE_S)
+    def await_member_handlers(self) -> None:
+        """Give the member handlers some time to learn of the members."""
+        deadline = Deadline(GRACE_S)
+        for actor in self._actors.values():
+            await_member_handlers(actor, deadline)
 
-    def stop(self, *, has_failed: bool) -> list[tuple[str, BaseException]]:
-        """Stop all actors, the last one first. Return the text and the error of each unread failure."""
+    def finish_work(self) -> bool:
+        """Let runs, tasks and handlers finish while all roles are in service. False if they take too long.
+
+        A ``run()`` with its own ``stop()`` is not awaited, and may start new work forever.
+        """
+        deadline = Deadline(GRACE_S)
+        roles: dict[RoleInstanceID, object] = {
+            role_id: actor.roles.get(role_id.instance_name) for role_id, actor in self._actors.items()
+        }
+        runnables = {role_id: role for role_id, role in roles.items() if isinstance(role, Runnable)}
+        finite = {role_id for role_id, role in runnables.items() if not has_own_stop(role)}
+        with self.changed:
+            self.changed.wait_for(lambda: finite <= self.ended_runs.keys(), deadline.next_wait_s())
+            has_endless_run = not runnables.keys() <= self.ended_runs.keys()
+        self._await_work(Deadline(_BRIEF_S) if has_endless_run else deadline)
+        return not deadline.exhausted
+
+    def _await_work(self, deadline: Deadline) -> None:
+        for _ in self._actors:  # work may go from role to role
+            for actor in self._actors.values():
+                for task in _unanswered_tasks(actor):
+                    task.wait(deadline.next_wait_s())
+                await_handlers(actor, deadline)
+
+    def stop(self, *, breaks_off: bool) -> list[tuple[str, BaseException]]:
+        """Stop all actors, the last one first. Return the text and the error of each unread failure.
+
+        With `breaks_off`, unfinished tasks are cancelled first, and handlers get little time.
+        """
         with self.changed:
             ended_before = set(self.ended_runs)
         before_stop = [failures_of(actor).report() for actor in self._actors.values()]
         with ExitStack() as steps:
             for actor in self._actors.values():
-                steps.callback(actor.stop, _BROKEN_OFF_S if has_failed else STOP_TIMEOUT_S)
+                steps.callback(actor.stop, _BRIEF_S if breaks_off else STOP_TIMEOUT_S)
+                for task in _unanswered_tasks(actor) if breaks_off else ():
+                    mailbox_of(actor).cancel(task)
         at_end = [failures_of(actor).report() for actor in self._actors.values()]
         with self.changed:
             runs = {
                 role_id: error
                 for role_id, error in self.ended_runs.items()
-                if error is not None and (role_id in ended_before or not is_unreachable(error))
+                if error is not None and (role_id in ended_before or not _may_be_caused_by_stop(error))
             }
         for actor in self._actors.values():
             actor.kill()  # cancels the tasks that have outlasted the stop
@@ -125,6 +152,14 @@ class PrivateActors:
 
     def _new(self, errors: Iterable[tuple[str, BaseException]]) -> list[tuple[str, BaseException]]:
         return [(text, error) for text, error in errors if not any(error is each for each in self._raised)]
+
+
+def _unanswered_tasks(actor: Actor) -> list[Pending]:
+    return [each for each in mailbox_of(actor).unanswered if each.kind is Kind.TASK]
+
+
+def _may_be_caused_by_stop(error: BaseException) -> bool:
+    return is_unreachable(error) or is_cancellation(error)
 
 
 def _new_context(name: str, relationships: Mapping[str, Iterable[RoleInstanceID]]) -> Context:

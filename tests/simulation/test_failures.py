@@ -150,6 +150,7 @@ def test_a_sweep_withholds_its_verdict_and_strict_fails_complete_runs(capsys):
         out = capsys.readouterr().out
         assert OVERDRAWN in out
         assert "a handler failed in 1 of 1 run;" in out
+        assert "1 run had a failed handler like" in out
         assert "no fault" not in out
     assert main(["sweep", "app.yaml", "--strict"]) == 1
     out = capsys.readouterr().out

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 import sys
 import threading
+import time
+from functools import partial
 from subprocess import check_output
 
 import pytest
 
 import roleml.essentials as rml
-from roleml.testing import hosted
+from roleml.testing import hosted, private_actors
 from tests.actors import DEADLINE_S, wait_until
 
 
@@ -82,7 +85,7 @@ def test_the_first_event_of_run_is_not_lost():
 def test_missing_events_are_errors():
     with hosted(Counter()) as counter:
         counter.call("count", {"up_to": 1})
-        counter.events("counted")
+        counter.events("counted", timeout_s=None)
         with pytest.raises(TimeoutError, match="hosted/counter has emitted 1 of 2 events on 'counted'"):
             counter.events("counted", count=2, timeout_s=0)
         with pytest.raises(rml.ChannelNotFoundError, match="did you mean 'counted'"):
@@ -104,6 +107,8 @@ def test_each_member_has_one_actor():
         listed = [counter.call("members", {"name": name}) for name in ("peer", "best one", "none")]
         assert listed == [["peer1/peer", "peer2/peer"], ["peer2/peer"], []]
         assert list(first.ctx.members("counter")) == [counter.role.id]
+        with pytest.raises(rml.CallerError, match="that lists any roles; available"):
+            counter.role.call("none", "look")
 
 
 @pytest.mark.parametrize("repetition", range(10))
@@ -128,15 +133,81 @@ def test_the_failure_of_a_member_handler_is_raised():
     class Greeter(rml.Role):
         @rml.MemberHandler("guest")
         def greet(self, member, change):
-            began.set()
             pytest.fail("no guests")
 
-    began = threading.Event()
     with (
         pytest.raises(pytest.fail.Exception, match="no guests"),
         hosted(Greeter(), members={"guest": [Counter()]}),
     ):
-        assert began.wait(DEADLINE_S)
+        pass
+
+
+def test_the_members_have_joined_when_the_block_begins():
+    class Greeter(rml.Role):
+        @rml.MemberHandler("guest", "joined")
+        def greet(self, member, change):
+            greeted.append(self.call(member, "members", {"name": "greeter"}))
+
+    greeted = []
+    with hosted(Greeter(), members={"guest": [Counter(), Counter()]}):
+        assert greeted == [["hosted/greeter"]] * 2
+
+
+def test_a_task_that_waits_for_its_turn_at_the_end_still_runs():
+    class Slow(rml.Role):
+        @rml.Task(expand=True, concurrency=1)
+        def divide(self, caller, by):
+            time.sleep(0.05)
+            return 6 // by
+
+    with pytest.raises(rml.HandlerError, match="ZeroDivisionError"), hosted(Slow()) as slow:
+        list(map(partial(slow.call_task, "divide"), [{"by": 1}, {"by": 2}, {"by": 0}]))
+
+
+def test_a_member_can_still_call_back_at_the_end():
+    class Helper(rml.Role):
+        @rml.Task(expand=True)
+        def help(self, caller):
+            time.sleep(0.05)
+            self.call(caller, "count", {"up_to": "three"})
+
+    with (
+        pytest.raises(rml.HandlerError, match="TypeError"),
+        hosted(Counter(), members={"helper": [Helper()]}) as counter,
+    ):
+        counter.role.call_task("helper", "help")
+
+
+def test_an_endless_task_is_cancelled(monkeypatch, caplog):
+    class Poller(rml.Role):
+        @rml.Task(expand=True)
+        def poll(self, caller):
+            while True:
+                rml.check_cancelled()
+                time.sleep(0.01)
+
+    monkeypatch.setattr(private_actors, "GRACE_S", 0.1)
+    monkeypatch.setattr(private_actors, "_BRIEF_S", DEADLINE_S)
+    with hosted(Poller()) as poller:
+        task = poller.call_task("poll")
+    assert isinstance(task.exception(), rml.TaskCancelledError)
+    assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
+
+
+async def stop_later(_): ...
+
+
+@pytest.mark.parametrize(("stop", "error"), [(fail, KeyError), (stop_later, TypeError)])
+def test_the_failure_of_stop_is_raised(stop, error):
+    class Endless(Runs):
+        def stop(self):
+            stopped.set()
+            return stop(self)
+
+    stopped = threading.Event()
+    with pytest.raises(error) as caught, hosted(Endless(lambda _: stopped.wait())):
+        pass
+    assert "hosted/endless.stop() failed" in notes_of(caught)
 
 
 @pytest.mark.parametrize("error", [KeyError("broken"), asyncio.CancelledError(), SystemExit(3)], ids=repr)
@@ -195,6 +266,7 @@ def test_everything_stops_and_the_process_is_as_before():
     [
         (Counter, {}, TypeError, r"pass an instance, as in Counter\(\)"),
         (Counter(), {"members": {"peer": Counter()}}, TypeError, "must be a list of roles"),
+        (Counter(), {"members": [Counter()]}, TypeError, "must map relationships to lists"),
         (Counter(), {"members": {"peer": ["a/b"]}}, TypeError, "a member of 'peer' must be an instance"),
         (Counter(), {"elements": {"stor": []}}, RuntimeError, "did you mean 'store'"),
         (Counter(), {"elements": {"new_store": []}}, TypeError, "is a Factory"),

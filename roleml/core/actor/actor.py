@@ -668,11 +668,7 @@ class Actor(BaseActor):
     def _report_failures(self, wait_s: float) -> FailureReport:
         """Let the handlers of all other roles finish for at most `wait_s`, and report their failures."""
         if wait_s:
-            deadline = Deadline(wait_s)
-            self._parts.events.await_handlers(deadline)
-            for name, control in list(self.role_status_manager.ctrls.items()):
-                if name != NATIVE_ROLE_NAME:
-                    control.await_executions(deadline)
+            await_handlers(self, Deadline(wait_s))
         return self._parts.failures.report()
 
     def _before_stop(self) -> None:
@@ -697,6 +693,23 @@ def when_pickled(actor: BaseActor, listener: Callable[[Envelope, Body], object])
 def failures_of(actor: BaseActor) -> Failures:
     """Return an actor's record of the failures that no caller gets."""
     return actor._parts.failures
+
+
+def await_member_handlers(actor: BaseActor, deadline: Deadline) -> None:
+    """Wait until an actor's roles have handled the changes of their members so far, or until the deadline."""
+    actor._parts.members.await_handlers(deadline)
+
+
+def await_handlers(actor: BaseActor, deadline: Deadline) -> None:
+    """Wait for an actor's running handlers, and those of events and members that are due.
+
+    Returns early at the deadline. The native role is left out, since it may be the caller.
+    """
+    await_member_handlers(actor, deadline)
+    actor._parts.events.await_handlers(deadline)
+    for name, control in list(actor.role_status_manager.ctrls.items()):
+        if name != NATIVE_ROLE_NAME:
+            control.await_executions(deadline)
 
 
 def unwritten(actor: BaseActor) -> list[str]:

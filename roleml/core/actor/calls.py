@@ -157,11 +157,11 @@ class Calls:
             return min(members)
         if target in self._local_roles:
             return RoleInstanceID(self._ctx.profile.name, target)
-        known = [*self._ctx.relationships.all_relationships(), *self._local_roles]
+        known = {*self._ctx.relationships.all_relationships(), *self._local_roles} - {target}
         hint = (
             "; to address one instance, use RoleInstanceID.of(...)"
             if "/" in target
-            else did_you_mean(target, known)
+            else did_you_mean(target, sorted(known))
         )
         raise at_caller(  # a handler that calls such a target must not blame its own caller
             CallerError(

@@ -190,6 +190,22 @@ class Members:
                 and not ((state := self._members.get(member)) and state.known.is_set() and state.in_service)
             }
 
+    def await_handlers(self, deadline: Deadline) -> None:
+        """Wait until the member handlers have returned for all changes so far, or until the deadline."""
+        for follower in self._started():
+            if not follower.handlers:
+                continue
+            followed = threading.Event()
+            self._in_background(follower.name, followed.set)
+            followed.wait(deadline.next_wait_s())
+            with self._lock:
+                members = {member for handler in follower.handlers for member in handler.members}
+            reached = threading.Semaphore(0)
+            for member in members:
+                self._event_dispatch.schedule(follower.name, member, partial(_release, reached))
+            for _ in members:
+                reached.acquire(timeout=deadline.next_wait_s())
+
     # the four changes
 
     def relationship_changed(self, name: str, change: str, members: Collection[RoleInstanceID]) -> None:
@@ -485,3 +501,7 @@ class Members:
             members.remove(member)
             if not members:
                 del self._by_actor[member.actor_name]
+
+
+def _release(semaphore: threading.Semaphore, _: Started) -> None:
+    semaphore.release()

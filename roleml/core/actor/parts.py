@@ -144,7 +144,7 @@ def wire(
         events := Events(ctx, mailbox, statuses, dispatch, MissedEvents(ctx, roles)),
         sources := EventSources(ctx, mailbox, statuses, events),
         members := Members(ctx, mailbox, dispatch, events, sources),
-        runnables := Runnables(ctx, mailbox, stats, starting.wait),
+        runnables := Runnables(ctx, mailbox, stats, failures, starting.wait),
         Handshakes(ctx, mailbox),
         Reports(
             ctx,

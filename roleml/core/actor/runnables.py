@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any
 
+from roleml.core.actor.failures import Failures
 from roleml.core.actor.handler_stats import MOST_CHARACTERS, HandlerStats
 from roleml.core.context import Context
 from roleml.core.role.base import Role
@@ -28,13 +29,19 @@ class Runnables:
     """The threads of an actor's runnable roles."""
 
     def __init__(
-        self, ctx: Context, mailbox: Mailbox, stats: HandlerStats, await_members: Callable[[str], bool]
+        self,
+        ctx: Context,
+        mailbox: Mailbox,
+        stats: HandlerStats,
+        failures: Failures,
+        await_members: Callable[[str], bool],
     ) -> None:
         """`await_members` is called with the name of a role before its run(), which is left out on False."""
         self._await_members = await_members
         self._ctx = ctx
         self._mailbox = mailbox
         self._stats = stats
+        self._failures = failures
         #: by name: each role with the thread of its run(); read only
         self.threads: dict[str, tuple[Runnable, threading.Thread]] = {}
         #: by role whose run() has ended: its error
@@ -113,8 +120,9 @@ class Runnables:
 
     def _end(self, name: str, role: Runnable, thread: threading.Thread, deadline: Deadline) -> bool:
         try:
-            role.stop()
-        except Exception:
+            reject_deferred_result(role.stop())
+        except Exception as error:
+            self._failures.add(f"{self._ctx.profile.name}/{name}.stop()", "its role's end", error)
             logger.exception("stop() of role %s failed", name)
         if thread is threading.current_thread():
             return True  # the role ends its own actor: it cannot wait for itself

@@ -91,8 +91,9 @@ def _truncate(items: list[str], most: int) -> list[str]:
 
 def _format_fault(fault: Fault, error: Sequence[str], commands: Sequence[str]) -> str:
     """Return the paragraph about one fault: its number of runs, its error lines, and the commands."""
+    outcome = "had a failed handler" if fault.runs[0].done else "failed"
     lines = [
-        f"{counted(len(fault.runs), 'run')} failed like {fault.runs[0].folder.name}:",
+        f"{counted(len(fault.runs), 'run')} {outcome} like {fault.runs[0].folder.name}:",
         *(f"    {line}" for line in error),
         "  to repeat:",
         *(f"    {line}" for line in commands),
