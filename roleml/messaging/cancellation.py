@@ -54,6 +54,11 @@ class Cancellation:
                 return
         callback()
 
+    def remove_callback(self, callback: Callable[[], object]) -> None:
+        """Undo `when_cancelled`, so that a long task does not collect the callbacks of its past waits."""
+        with self._lock:
+            self._callbacks = [each for each in self._callbacks if each is not callback]
+
     @contextmanager
     def here(self) -> Iterator[None]:
         """Mark the code of the block, and code that runs in a copy of its context, as work on the task."""

@@ -20,6 +20,8 @@ Address = tuple[str, str]
 RESTORED = 1
 #: The remark on the refusal of a call before its role's start. The error is the same as for a role that ends.
 NOT_STARTED = "not started"
+#: The remark on the refusal of a call by an actor that is stopping.
+STOPPING = "stopping"
 #: The remark on the failure of a handler that could not reach another role.
 UNREACHABLE = "unreachable"
 

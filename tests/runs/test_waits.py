@@ -235,6 +235,16 @@ def test_the_numbers_follow_the_clients_and_the_duration_outlasts_their_visits(a
     run.cancel()
 
 
+def test_the_remedy_is_not_a_lower_at_least_if_the_merger_needs_the_clients(actors: Actors) -> None:
+    fleet = Fleet(actors, own_architecture(merger="median", at_least=0.5), NEVER_S)
+    fleet.join("a", "b", "c")
+    fleet.stop("c")
+    run = fleet.begin()
+    reason = "round 1 needs 3 clients, and 2 of 3 are online; start more, since the merger or secure sum needs them"
+    wait_until(lambda: reasons(fleet.server) == [reason])
+    run.cancel()
+
+
 def test_the_log_of_a_stalled_round_has_the_numbers(
     actors: Actors, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

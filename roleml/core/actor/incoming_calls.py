@@ -31,7 +31,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message, MessageHandler, as_message
 from roleml.core.status import ExecutionTicket, Status, StatusControl, StatusError
 from roleml.messaging.cancellation import current_cancellation
-from roleml.messaging.envelope import NOT_STARTED, RESTORED, Address, Kind, with_remark
+from roleml.messaging.envelope import NOT_STARTED, RESTORED, STOPPING, Address, Kind, with_remark
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
 from roleml.messaging.server import Job, NotTakenError, Request
@@ -256,7 +256,7 @@ class IncomingCalls:
         """Return the role and the handler of a request, if its caller may use them now."""
         name, channel = request.target[1], request.channel
         if self._leaving and request.source[0] != self._ctx.profile.name and not self._mailbox.unanswered:
-            raise _not_now(f"{self._address(name)} is not open: {self._stopping}")
+            raise with_remark(_not_now(f"{self._address(name)} is not open: {self._stopping}"), STOPPING)
         served, handler = self._find(name, channel, kind)
         if served.callers is not None:
             require_allowed(self._ctx, served.callers, _as_caller(request.source), served.address, channel)
@@ -293,7 +293,7 @@ class IncomingCalls:
                 )
                 raise with_remark(error, NOT_STARTED)
             if self._leaving:
-                raise _not_now(f"{self._stopping}, and no longer hosts role {name!r}")
+                raise with_remark(_not_now(f"{self._stopping}, and no longer hosts role {name!r}"), STOPPING)
             raise CallerError(
                 f"actor {self._ctx.profile.name} hosts no role named {name!r}"
                 f"{did_you_mean(name, self._roles)}"
@@ -315,7 +315,9 @@ class IncomingCalls:
             return control.acquire_execution()
         except StatusError as e:
             error = HandlerError(f"{self._address(control.name)} is not open: {e}")
-            is_ending = self._leaving or control.status not in Status.DECLARED_COMPATIBLE
+            if self._leaving:
+                raise with_remark(error, STOPPING) from e
+            is_ending = control.status not in Status.DECLARED_COMPATIBLE
             raise (error if is_ending else with_remark(error, NOT_STARTED)) from e
 
     def _run(

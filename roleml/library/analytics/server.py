@@ -21,7 +21,7 @@ from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Message
 from roleml.library.analytics.integers import Array, unpack
 from roleml.library.rounds.clients.pool import ClientPool
-from roleml.library.rounds.clients.presence import CLIENT
+from roleml.library.rounds.clients.presence import CLIENT, advise_on_quorum
 from roleml.library.rounds.clients.rotation import LARGEST_GROUP, Fleet, Rotation, RotationSizes
 from roleml.library.rounds.sums.secure_sums import SecureSums
 from roleml.library.secure.messages import TooFewClientsError
@@ -162,10 +162,9 @@ class TableServer(Role):
             for client in sorted(set(self.members) - set(members)):
                 self.logger.warning("continuing without %s: %s", client, self._why(client))
             self.changes += members != self.members
-            self.members, self._reasons = (
-                members,
-                {c: r for c, r in self._reasons.items() if c not in members},
-            )
+            self.members = members
+            left_out = self.clients.all().difference(members)
+            self._reasons = {client: why for client, why in self._reasons.items() if client in left_out}
             cost = Reading()
             try:
                 with counting(self) as cost:
@@ -354,7 +353,9 @@ class TableServer(Role):
                 self.clients.wait(arrivals, RETRY_S)
                 continue
             need = f"the run needs {counted(needed, 'client')}, and {self.clients.describe_presence()}"
+            if failed:
+                need += f", but {counted(len(failed), 'client')} failed"
             names = ", ".join(map(str, sorted(away))) or "clients"
             deadline.report(self.logger, "waiting for %s to return: %s", names, need)
-            with waiting_in_run(f"{need}; start more, or lower 'at_least'", deadline.waited_s):
+            with waiting_in_run(f"{need}; {advise_on_quorum(needed, self._threshold)}", deadline.waited_s):
                 self.clients.wait(arrivals)

@@ -138,11 +138,13 @@ class BaseAggregator(Role):
         caller's `RoundRunner` adds `key`, `waits` and `retry`, which are for the runner of this role, and
         `kept_models`, the hashes of the models that clients have from the server's test.
         """
-        self.require(len(self.pool.all()) >= self.at_least, f"{self.id} needs {self.at_least} members")
+        members = len(self.pool.all()) + self.pool.removals()  # removed ones count as offline
+        self.require(members >= self.at_least, f"{self.id} needs {self.at_least} members")
         waits = waits and self.wait_for_lost is not False
         with waiting():  # the task of a caller that was restarted may still be running
             self._training.acquire()
         try:
+            self.__forget_former_members()
             self.upwards.prepare(caller, updates)
             kept = self.pool._kept_models
             if not kept.sends_changes:
@@ -170,6 +172,12 @@ class BaseAggregator(Role):
             self._training.release()
         return {"update": packed, "data_size": done["weight"], "below": done["below"], **kept.hand_back()}
 
+    def __forget_former_members(self) -> None:
+        """Drop all that is known of removed members, except for the privacy that they have spent."""
+        if self.pool.has_former_clients():
+            self.pool.forget_former_clients()
+            self.aggregation.keep_only(self.pool.all())
+
     def _take_step(
         self, done: Mapping[str, Any], number: int, end: int, training: Mapping[str, Any]
     ) -> dict[str, Any]:
@@ -177,7 +185,7 @@ class BaseAggregator(Role):
 
         `done` is the progress so far, with the group's model as `params`. The task ends before round `end`.
         """
-        members = len(self.pool.all())
+        members = self._runner.planned_members()
         rounds = min(self.every or 1, end - number)
         this = Round(number, None, None, Cohort(self, members, members, 1, end), members)
         this.include(done["below"])

@@ -391,16 +391,19 @@ class Coordinator(BaseCoordinator):
         absences = self._round_runner.absences
         wait = Deadline()
         arrivals = self.pool.arrivals
+
+        def reason() -> str:
+            return f"{self.pool.describe_need(shown_round, 1)}; start one"
+
         while self.pool.all() <= self.pool.away() and (self.pool.all() or self.pool.removals()):
             absences.require_time_left(shown_round)
             text = "round %d is waiting for clients to return: it needs 1, and %s"
             wait.report(self.logger, text, shown_round, self.pool.describe_presence())
-            with waiting_in_run(
-                lambda: f"{self.pool.describe_need(shown_round, 1)}; start one", wait.waited_s
-            ):
+            with waiting_in_run(reason, wait.waited_s):
                 absences.wait(shown_round, arrivals, wait.waited_s)
             arrivals = self.pool.arrivals
-        self.pool.wait_for(1)
+        with waiting_in_run(reason, wait.waited_s, lacks_quorum=shown_round > 1):
+            self.pool.wait_for(1)  # the loss of the last client may not have reached the pool yet
 
     def __attempt_round(self, number: int, rounds: int) -> Round:
         """Call `train_round` once, and return its record."""

@@ -11,6 +11,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.library.conductor.base import Conductor
 from roleml.messaging.codec import Codec
 from roleml.shared.accounting.scopes import measuring
+from roleml.shared.executors import waiting
 from roleml.shared.waiting import is_clock_virtual
 
 #: The interval at which the models are compared.
@@ -53,10 +54,11 @@ class PeersConductor(Conductor):
         self.spreads.append(self._spread())
         self.call_task_group(self.starting(), "start", {"num_rounds": num_rounds})
         look_s = LOOKS_EVERY_S
-        while not self._all_done(len(coordinators), look_s):
-            self.spreads.append(self._spread())
-            if is_clock_virtual() and len(self.spreads) >= MOST_LOOKS:
-                self.spreads, look_s = self.spreads[::2], 2 * look_s
+        with waiting(lambda: f"{len(self._results)} of {len(coordinators)} peers have finished their rounds"):
+            while not self._all_done(len(coordinators), look_s):
+                self.spreads.append(self._spread())
+                if is_clock_virtual() and len(self.spreads) >= MOST_LOOKS:
+                    self.spreads, look_s = self.spreads[::2], 2 * look_s
         self.spreads.append(self._spread())
         self.finish()
         accuracies = [result["accuracy"] for result in self._results.values()]

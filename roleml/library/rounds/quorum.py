@@ -51,6 +51,8 @@ class Quorum:
         self.reached = False
         #: True if further clients can always be found, so that no round ends below `at_least`
         self.has_reserves = False
+        #: the number of updates that a merger or secure sum needs, whatever the option `at_least` says
+        self.fewest_updates: Callable[[], int] = lambda: 1
         #: the time for which the round has had nobody to ask
         self.stalled_s = 0.0
         #: adapts the round's `at_least` to the clients that remain after a removal

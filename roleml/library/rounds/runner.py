@@ -189,6 +189,7 @@ class RoundRunner:
         self.calls = self._pool.calls(TRAIN, key=self.next_key(), waits=self.waits)
         quorum = Quorum(total, self._pool, self.calls, late, self.deadline)
         quorum.has_reserves = self.rotation is not None
+        quorum.fewest_updates = self._fewest_updates
         return quorum
 
     def reach_quorum(

@@ -12,7 +12,7 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.library.rounds.clients.absences import Absences
-from roleml.library.rounds.clients.presence import Clients
+from roleml.library.rounds.clients.presence import Clients, advise_on_quorum
 from roleml.library.rounds.clients.rotation import NO_SAMPLES, Rotation
 from roleml.library.rounds.quorum import Quorum
 from roleml.library.rounds.round import Round
@@ -110,12 +110,12 @@ def _select_or_wait(
 def _stalled(quorum: Quorum) -> Iterator[None]:
     """Show within a block that a round lacks its quorum. Its earlier stalls count for the duration."""
     stall = Deadline()
-    with waiting_in_run(partial(_describe_stall, quorum), quorum.stalled_s):
+    with waiting_in_run(partial(_describe_stall, quorum, quorum.fewest_updates()), quorum.stalled_s):
         yield
     quorum.stalled_s += stall.waited_s
 
 
-def _describe_stall(quorum: Quorum) -> str:
+def _describe_stall(quorum: Quorum, fewest_updates: int) -> str:
     """Return the numbers and the remedy for a round that has nobody left to ask."""
     this = quorum.total.round
     needed = max(this.cohort.at_least, 1)
@@ -124,7 +124,7 @@ def _describe_stall(quorum: Quorum) -> str:
         reason += f", but {counted(len(this.failed), 'client')} failed"
     if this.empty:
         reason += f", but {counted(len(this.empty), 'client')} had no samples"
-    return f"{reason}; start one" if needed == 1 else f"{reason}; start more, or lower 'at_least'"
+    return f"{reason}; {advise_on_quorum(needed, fewest_updates)}"
 
 
 def select_among_members(

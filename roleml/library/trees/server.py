@@ -250,7 +250,7 @@ class TreeServer(TableServer):
         """Return the trees that a member may lack. Clients that are waited for may have been restarted."""
         if not self._checked.issuperset(self.members):
             check_columns(self, self._forest.problem)
-            self._checked.update(self.members)
+            self._checked = (self._checked & self.clients.all()).union(self.members)
         trees = self._forest.trees
         since = self._sent[1] if self._sent[0] == self.changes and not self.waits else 0
         self._sent = self.changes, len(trees)

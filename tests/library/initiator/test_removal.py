@@ -19,6 +19,7 @@ import roleml.essentials as rml
 from roleml.core.actor.actor import mailbox_of
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.architectures.coordinator import Coordinator
+from roleml.library.architectures.hierarchy import EdgeAggregator, Root
 from roleml.library.data.generic.templates import SimpleDataset
 from roleml.library.federated.aggregator import CollectiveAggregator
 from roleml.library.federated.configurator import ClientConfigurator
@@ -38,12 +39,23 @@ NEVER_S = 1e6
 DEMO = Path(__file__).parents[3] / "examples" / "compose"
 
 
+class EmittingClient(Client):
+    rated = rml.Event()
+
+
 class Averaging(Coordinator):
     """An architecture of one's own, with the rounds of a plain server."""
 
     def train_round(self, this: Round) -> None:
         (params,) = self.train_groups(this, [(self.model().get_params(), self._round_runner.cohort())])
         self.model().set_params(params)
+
+
+class Subscriber(rml.Role):
+    """A role that follows the events of all clients, as the demo's does."""
+
+    @rml.EventHandler("client", "rated", conditions={"poor": True})
+    def ignore(self, *_: Any) -> None: ...
 
 
 class Fleet:
@@ -66,6 +78,7 @@ class Fleet:
             "aggregator": CollectiveAggregator(),
             "coordinator": coordinator,
             "probe": self.probe,
+            "subscriber": Subscriber(),
             "registration": ServerInitiator(3, relationship_name="client", remove_after_s=remove_after_s),
         }
         managers = {"manager": ["server/registration", "server/probe"]}
@@ -83,7 +96,7 @@ class Fleet:
 
     def join(self, *names: str, answer: Any = None) -> None:
         for name in names:
-            roles = {"trainer": Client(answer), "registration": ClientInitiator()}
+            roles = {"trainer": EmittingClient(answer), "registration": ClientInitiator()}
             server = {"server": ["server/registration"]}
             self.clients[name] = self.actors.start(name, roles, relationships=server)
         wait_until(lambda: self.members().issuperset(names))
@@ -304,6 +317,38 @@ def test_a_round_that_waits_for_lost_clients_gives_up_a_removed_one(
     assert fleet.next_answerers() == ["a"]
 
 
+@both_coordinators
+def test_a_client_that_is_stopping_counts_as_lost_and_not_as_failed(actors: Actors, coordinator: Any) -> None:
+    fleet = Fleet(actors, coordinator(at_least=3))
+    fleet.join("a", "b", "c")
+    fleet.clients["c"]._parts.incoming_calls.leaving()  # the first step of `stop`
+    run = fleet.begin()
+    fleet.wait_for_answers_of("a", "b")
+    fleet.stop("c")
+    fleet.join("d")
+    run.result(DEADLINE_S)
+    args = fleet.probe.next_args()
+    assert ([client.actor_name for client in args["answered"]], args["failed"]) == (["a", "b", "d"], {})
+
+
+def test_a_group_of_a_hierarchy_waits_for_new_clients_and_forgets_the_removed_ones(actors: Actors) -> None:
+    fleet = Fleet(actors, Root(rounds=1))
+    fleet.server.add_role("edge", EdgeAggregator(at_least=3, merger="median"))
+    fleet.server.start_role("edge")
+    fleet.server.ctx.relationships.add_to_relationship("aggregator", at("server/edge"))
+    fleet.join("a", "b", "visitor")
+    fleet.begin().result(DEADLINE_S)
+    assert fleet.next_answerers() == ["a", "b", "visitor"]
+    fleet.stop("visitor")
+    wait_until(lambda: fleet.members() == {"a", "b"})
+    run = fleet.begin()
+    wait_until(lambda: run.has_arrived() or "2 of 2 are online" in str(fleet.server.report().get("waits")))
+    fleet.join("c")
+    run.result(DEADLINE_S)
+    assert fleet.next_answerers() == ["a", "b", "c"]
+    assert not visitors_known_to(fleet.server)
+
+
 class StrictSelector(rml.Role):
     """A user's selector, which fails if there are fewer clients than it shall select."""
 
@@ -387,6 +432,14 @@ def test_the_server_keeps_nothing_for_removed_clients(actors: Actors, coordinato
     wait_until(lambda: not visitors_known_to(fleet.server))
     run = fleet.begin()
     first, *_ = pass_through(fleet, 3)
+    assert not {text for text in visitors_known_to(fleet.server) if text.startswith(tuple(first))}
+    run.cancel()
+
+
+def test_a_run_that_waits_for_lost_clients_keeps_nothing_for_its_past_waits(actors: Actors) -> None:
+    fleet = Fleet(actors, server(10, at_least=3, wait_for_lost=True))
+    run = fleet.begin()
+    first, *_ = pass_through(fleet, 4)
     assert not {text for text in visitors_known_to(fleet.server) if text.startswith(tuple(first))}
     run.cancel()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import queue
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, NamedTuple, TypeAlias
@@ -19,6 +19,7 @@ from roleml.core.role.types import Message
 from roleml.library.rounds.backend import BatchCall, Invocation, backend_of
 from roleml.library.rounds.transfers.sent_models import SentModels, is_loss
 from roleml.messaging.cancellation import current_cancellation
+from roleml.messaging.envelope import STOPPING, remark_of
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting, waiting_in_run
 from roleml.shared.units import counted, some_of
@@ -82,6 +83,12 @@ def called_tasks(role: Role) -> set[str]:
     return tasks
 
 
+def _is_refused_by_stop(error: Exception | None) -> bool:
+    """Return True if a stopping actor has refused a task. A broker that keeps tasks would have stored it."""
+    cause = None if error is None else error.__cause__
+    return cause is not None and remark_of(cause) == STOPPING
+
+
 class Answers:
     """Calls of a task at many clients. Yields the outcome of each client.
 
@@ -108,7 +115,8 @@ class Answers:
         self._incomplete: set[RoleInstanceID] = set()
         self._arrived: queue.SimpleQueue[tuple[RoleInstanceID, _News, float]]
         self._arrived = queue.SimpleQueue()
-        self._follows_cancellation = False
+        #: ends `_follow_cancellation`
+        self._unfollow: Callable[[], None] | None = None
         self.awaits_returns = True
         """If False, `ClientPool.expect_returns` does not hold for these calls."""
 
@@ -288,8 +296,9 @@ class Answers:
     def _mark_lost(self, client: RoleInstanceID, at_s: float) -> Answer:
         """Stop waiting for a client, but leave its task open. Return an answer that says it is lost."""
         self._return_by_s.pop(client, None)
-        self._lost.pop(client, None)
-        call = self._absent[client] = self._calls.pop(client)
+        call = self._calls.pop(client)
+        if self._lost.pop(client, None) is None:  # otherwise, its task has ended
+            self._absent[client] = call
         error = HandlerError(f"{client} was lost")
         return Answer(client, call.message, None, error, True, at_s - call.since_s)
 
@@ -306,12 +315,11 @@ class Answers:
         if self._sent_models is not None and self._sent_models.end_call(client, error):
             self._incomplete.add(client)
             return
-        lost = is_loss(error)
-        if lost and self._waits:
+        is_stopping = _is_refused_by_stop(error)  # its presence will soon say that it is lost
+        lost = is_stopping or is_loss(error)
+        if calls is self._calls and (is_stopping or (lost and self._waits)):
             self._lost[client] = call.message
-            if not self._follows_cancellation and (own := current_cancellation.get()) is not None:
-                self._follows_cancellation = True  # no call may be open, whose end would tell of it
-                own.when_cancelled(partial(self._arrived.put, (client, "left", at_s)))
+            self._follow_cancellation(client, at_s)
             return
         if lost:
             time.sleep(0)  # let the member handler run, or the caller may ask the same client again and again
@@ -320,6 +328,14 @@ class Answers:
         if calls is self._calls or not lost:  # a loss is yielded once
             value = task.result() if error is None else None
             yield Answer(client, call.message, value, error, lost, at_s - call.since_s)
+
+    def _follow_cancellation(self, client: RoleInstanceID, at_s: float) -> None:
+        """Wake `until` if the waiting task is cancelled. No call may be open, whose end would do so."""
+        task = current_cancellation.get()
+        if task is not None and self._unfollow is None:
+            wake = partial(self._arrived.put, (client, "left", at_s))
+            task.when_cancelled(wake)
+            self._unfollow = partial(task.remove_callback, wake)
 
     def cancel_client(self, client: RoleInstanceID) -> None:
         """Cancel the task of one `pending` client, which then yields no answer."""
@@ -345,6 +361,9 @@ class Answers:
         self._calls.clear()
         self._lost.clear()
         self._return_by_s.clear()
+        if self._unfollow is not None:
+            self._unfollow()
+            self._unfollow = None
 
     def _cancel_call(self, client: RoleInstanceID, call: _Call) -> None:
         call.task.cancel()

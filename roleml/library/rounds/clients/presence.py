@@ -189,6 +189,15 @@ class Clients:
         return f"the run needs {counted(number, kind)} to begin, and {presence}; {remedy}"
 
 
+def advise_on_quorum(needed: int, fewest_updates: int) -> str:
+    """Return the remedy for a lack of clients. A merger or secure sum needs `fewest_updates` of them."""
+    if needed == 1:
+        return "start one"
+    if needed <= fewest_updates:
+        return "start more, since the merger or secure sum needs them"
+    return "start more, or lower 'at_least'"
+
+
 def describe_online(online: int, members: int) -> str:
     """Return a phrase such as "3 of 8 are online"."""
     return f"{online} of {members} {'is' if online == 1 else 'are'} online"
