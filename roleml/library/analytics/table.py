@@ -42,12 +42,6 @@ class ClientTable:
             raise ValueError(f"{data.name} has {source.noun}; statistics and trees need a table")
         if data.targets.y.ndim > 1:
             raise option_error("target", "has several values for a row; choose one column, or set 'task'")
-        filters_rows = client is not None and data.parts.natural and len(data.clients) > 1
-        if filters_rows and floors().min_count > 1 and _lacks_rows(source):
-            raise ValueError(
-                "its rule 'min_count' cannot skip a bad line for one 'client', who may have a single one of "
-                "the skipped rows; remove 'client' or 'bad_lines'"
-            )
         self._data, self._client = data, client
         self._parts: dict[str, Columns] = {}
         self.target = None if source.labels is None else (schema.target or ["target"])[0]
@@ -130,12 +124,6 @@ class ClientTable:
         return RareTargets(take, counted).replace(rows, take(rows))
 
 
-def _lacks_rows(source: Source) -> bool:
-    """Return True if `bad_lines` has skipped rows that a run without that option could read."""
-    grids = source.table.grids if isinstance(source, TableSource) else ()
-    return any(grid.selection and grid.selection.lacks_readable_rows for grid in grids)
-
-
 #: the released name
 Table = ClientTable
 
@@ -147,7 +135,36 @@ def read_columns(source: Any, client: int | str | None = None, seed: int = 0, **
     data = shared(source, **options)
     if client is None:
         data.log_leaks()
-    return ClientTable(data, client)
+    table = ClientTable(data, client)
+    if floors().min_count > 1 and _lacks_rows(data.collected().source):
+        try:
+            whole = ClientTable(shared(source, **options | {"bad_lines": None}), client)
+        except ValueError:  # no study without the option can read this table
+            return table
+        _require_large_differences(table.columns("all"), whole.columns("all"))
+    return table
+
+
+def _lacks_rows(source: Source) -> bool:
+    """Return True if `bad_lines` has skipped rows that a run without that option could read."""
+    grids = source.table.grids if isinstance(source, TableSource) else ()
+    return any(grid.selection and grid.selection.lacks_readable_rows for grid in grids)
+
+
+def _require_large_differences(rest: Columns, whole: Columns) -> None:
+    """Raise ValueError if the tables with and without `bad_lines` differ by a few values of a column.
+
+    A site skips enough rows for the cells as they are written. But options such as `missing`, `valid`,
+    `target` and `client` may leave only a few of their values.
+    """
+    for name in whole.headings:
+        difference = Counter(whole.present(name).tolist())
+        difference.subtract(rest.present(name).tolist())
+        if 0 < sum(map(abs, difference.values())) < floors().min_count:
+            raise ValueError(
+                f"its rule 'min_count' cannot skip a bad line, since the column {name!r} has too few values "
+                "beside it; name that column in 'ignore', or remove 'bad_lines'"
+            )
 
 
 def by_name(descriptions: Mapping[RoleInstanceID, Mapping[str, Any]]) -> Descriptions:

@@ -70,6 +70,45 @@ def test_each_column_loses_no_value_or_enough(seed, placeholder):
     assert 5 <= lost["age"] <= 60
 
 
+@pytest.mark.parametrize(
+    ("cell", "missing"),
+    [
+        (lambda row: f"{5 + row / 100}" if row % 25 == 24 else "-999", [-999]),
+        (lambda row: f"{5 + row / 100}" if row % 5 == 4 else ("-999", "-888")[row % 2], [-999, -888]),
+        (lambda row: f"{5 + row / 100}" if row % 5 == 4 else ("-999", "0")[row % 2], [-999]),
+        (lambda row: f"{5 + row / 100}" if row % 5 == 4 else ("late", "lost")[row % 2], ["late", "lost"]),
+    ],
+)
+def test_few_values_among_placeholders(cell, missing):
+    write([[f"{row}", cell(row)] for row in range(200)], end="", names=["age", "hba1c"])
+    assert lost_values(missing=missing)["hba1c"] == 5
+
+
+@pytest.mark.parametrize("options", [{"valid": {"hba1c": [5.5, 6.5]}}, {"target": "dose"}])
+def test_a_study_is_refused_if_its_options_leave_few_of_the_skipped_values(options):
+    def column(**further):
+        reading = {"target": False, "test": 0, "validation": 0} | options | further
+        return set(read_columns(Path("patients.csv"), **reading).columns("all").present("hba1c"))
+
+    refusals = 0
+    for seed in range(8):
+        generator = random.Random(seed)
+        rows = [
+            [f"{generator.gauss(6, 1):.6f}" if generator.random() < 0.6 else "" for _ in NAMES]
+            for _ in range(200)
+        ]
+        write([[f"{number}", *row[1:]] for number, row in enumerate(rows)], end="")
+        whole = column()
+        try:
+            difference = len(whole ^ column(**SKIP))
+        except ValueError as error:
+            assert "cannot skip a bad line" in str(error)  # noqa: PT017
+            refusals += 1
+        else:
+            assert difference == 0 or difference >= 5
+    assert refusals
+
+
 def test_a_full_table_loses_one_block_or_two_for_a_short_line(capsys):
     rows = patients(lambda *_: True)
     write(rows, end="")
@@ -84,7 +123,7 @@ def test_a_full_table_loses_one_block_or_two_for_a_short_line(capsys):
 def test_no_option_moves_the_blocks():
     write(patients(lambda row, _: row % 5 == 4), end="")
     ages = values(**SKIP)["age"]
-    for options in ({"columns": ["age"]}, {"missing": [6.99]}, {"valid": {"hba1c": [0, 6]}}):
+    for options in ({"columns": ["age"]}, {"missing": [5.04]}, {"valid": {"hba1c": [0, 6]}}):
         assert values(**SKIP, **options)["age"] == ages
 
 
@@ -97,9 +136,7 @@ def test_json_lines_without_the_last_line_end():
 
 def test_a_column_with_too_few_values_in_all_is_refused_only_if_the_run_reads_it():
     write(patients(lambda row, _: row in (3, 198)), end="")
-    with pytest.raises(
-        ValueError, match="the column 'hba1c' has too few values; name that column in 'ignore'"
-    ):
+    with pytest.raises(ValueError, match="the column 'hba1c' has too few values beside it; name that column"):
         values(**SKIP)
     assert lost_values(ignore=["hba1c", "dose"]) == {"age": 5, "glucose": 5}
     write(patients(lambda row, _: row in (3, 100)), end="")
@@ -112,5 +149,5 @@ def test_a_study_of_one_client_within_the_table_is_refused():
     write(rows, names=[*NAMES, "sex"])
     assert len(values(by="sex", client="f", **SKIP)["age"]) == 40
     write(rows, end="", names=[*NAMES, "sex"])
-    with pytest.raises(ValueError, match="cannot skip a bad line for one 'client'"):
+    with pytest.raises(ValueError, match="cannot skip a bad line"):
         values(by="sex", client="f", **SKIP)

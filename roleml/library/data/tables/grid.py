@@ -74,9 +74,6 @@ class Grid:
     rows_before: int = 0
     #: None if `chunks` yields all rows of the file
     selection: Selection | None = None
-    #: the positions of the columns that a site must not read, since `bad_lines` has skipped a few of their
-    #: values: see `sparse_columns.py`
-    exposed_columns: Sequence[int] = ()
 
     def note(self, text: str) -> None:
         """Record a note for the user about this table, prefixed with its name, unless it is

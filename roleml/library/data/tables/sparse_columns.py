@@ -26,13 +26,16 @@ from roleml.library.data.tables.values import UNKNOWN
 from roleml.library.floors import floors, warn_owner
 from roleml.shared.units import counted
 
+#: Besides the most frequent cell of a column, each cell with this share of the rows may be a placeholder.
+_USUAL_SHARE = 0.1
+
 
 def skip_enough_values(
     pieces: Sequence[Piece], scans: Sequence[ScannedRows], masks: list[Array], options: ReadOptions
 ) -> list[Array]:
     """Return the `masks` of `good_rows`, without the further blocks that the sparse columns need.
 
-    A column that has too few values in all is recorded in the `exposed_columns` of each grid.
+    A column may have too few values in all, or lose some to a run's options. `read_columns` then refuses it.
     """
     least = floors().min_count
     is_readable = np.concatenate([scan.is_readable for scan in scans])
@@ -50,10 +53,6 @@ def skip_enough_values(
     if further_rows:
         rows = counted(int(further_rows), "further row")
         warn_owner(f"the rule 'min_count' skips {rows}, since those beside a bad line have too few values")
-    lost = counts[is_skipped].sum(axis=0)
-    exposed = {key for key, count in zip(keys, lost, strict=True) if 0 < count < least}
-    for scan in scans:
-        scan.grid.exposed_columns = [at for at, name in enumerate(scan.grid.names) if key_of(name) in exposed]
     is_kept[is_readable] = ~is_skipped[blocks]
     return np.split(is_kept, np.cumsum(list(map(len, scans)))[:-1])
 
@@ -72,7 +71,7 @@ def _add_blocks(is_skipped: Array, counts: Array, least: int) -> Array:
 
 
 def _find_values(piece: Piece, scan: ScannedRows, keys: list[str], options: ReadOptions) -> Array:
-    """Tell for each scanned row and each of the columns `keys` whether a study would find a value there."""
+    """Return a mask with a row for each scanned row, and both masks of `_are_values` for each of `keys`."""
     try:
         return _mask_of_values(permitted_grid(piece, replace(options, bad_lines=None)), scan.lines, keys)
     except ValueError:  # Without the option, no study can read this file, and none sees a torn line's cells.
@@ -80,7 +79,7 @@ def _find_values(piece: Piece, scan: ScannedRows, keys: list[str], options: Read
 
 
 def _mask_of_values(grid: Grid, lines: Array, keys: list[str]) -> Array:
-    has_value = np.zeros((len(lines), len(keys)), bool)
+    has_value = np.zeros((len(lines), len(keys), 2), bool)
     place_of_key = {key: at for at, key in enumerate(keys)}
     for chunk_lines, columns in grid.chunks():
         is_scanned = np.isin(chunk_lines, lines)  # the file may have grown since
@@ -88,14 +87,21 @@ def _mask_of_values(grid: Grid, lines: Array, keys: list[str]) -> Array:
         for key, cells in zip(map(key_of, grid.names), columns, strict=True):
             if key in place_of_key:
                 has_value[rows, place_of_key[key]] = _are_values(list(map(as_cell, cells)))[is_scanned]
-    return has_value
+    return has_value.reshape(len(lines), 2 * len(keys))
 
 
 def _are_values(cells: list[str]) -> Array:
-    """Return False for each empty cell, and for the usual one among varied values, such as -999 or 0."""
+    """Tell for each cell whether it is filled, and whether it is also no placeholder, such as -999 or 0."""
     counts = Counter(cell for cell in cells if cell.lower() not in UNKNOWN)
-    if len(counts) > FEW_DISTINCT:
-        ((usual, count),) = counts.most_common(1)
-        if count >= floors().min_count:
-            del counts[usual]
-    return np.array([cell in counts for cell in cells], bool)
+    values = counts.keys() - _find_placeholders(counts, len(cells))
+    return np.array([(cell in counts, cell in values) for cell in cells], bool).reshape(-1, 2)
+
+
+def _find_placeholders(counts: Counter[str], rows: int) -> set[str]:
+    """Return the usual cells of a column whose other cells are varied."""
+    least = floors().min_count
+    rare_cells = sum(count for count in counts.values() if count < least)
+    if len(counts) <= FEW_DISTINCT and rare_cells < least:
+        return set()
+    usual_count = min(max(counts.values()), _USUAL_SHARE * rows)
+    return {cell for cell, count in counts.items() if count >= max(usual_count, least)}

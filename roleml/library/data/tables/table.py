@@ -349,11 +349,6 @@ class _ScannedFile:
 
         The `string_columns` are never parsed as floats in this pass.
         """
-        for name in (grid.names[at] for at in grid.exposed_columns if grid.names[at] in names):
-            raise ValueError(
-                f"its rule 'min_count' cannot skip a bad line, since the column {name!r} has too few values; "
-                "name that column in 'ignore', or remove 'bad_lines'"
-            )
         self.surveys = {name: ColumnSurvey(grid, name, options) for name in grid.names if name in names}
         places = {name: at for at, name in enumerate(grid.names)}
         self.size = 0
