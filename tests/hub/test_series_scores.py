@@ -262,9 +262,12 @@ def test_a_share_at_a_hub_fits_each_number_of_a_few_further_samples(
     step = 0.1 if samples < 105 else 0.01
     assert all(0 < share < 1 and abs(share - n / samples) < step for n, share in shares.items())
     assert (share_of(0, samples), share_of(samples, samples)) == (0, 1)
-    digits = max(len(str(share)) - len("0.") for share in shares.values())
+    assert shares[5] == pytest.approx(5 / samples, rel=1 / 3)
     for other in range(samples - 4, samples + 5):
-        assert set(shares.values()) <= {round(flagged / other, digits) for flagged in range(other + 1)}
+        for share in set(shares.values()):
+            digits = len(str(share)) - len("0.")
+            nearest = round(share * other)
+            assert round(nearest / other, digits) == share
 
 
 @pytest.mark.parametrize("sums", [np.ones(3), np.ones((2, 1)), -np.ones((3, 1)), np.full((3, 1), np.nan), []])

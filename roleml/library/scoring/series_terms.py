@@ -106,14 +106,14 @@ def _rounded_share(counts: Array, least: int) -> float:
     """Return the flagged share, with so few digits that `least` samples more or fewer could give it too.
 
     An exact share such as 30/157 tells the size of its group. Beside 160 test samples, it reveals a group of
-    three, even if a site has left that one out. The result is 0 or 1 only if the exact share is.
+    three, even if a site has left that one out. A share near 0 or 1 keeps the first digit of its distance.
     """
     share = float(counts[1] / counts.sum())
     if least == 1 or share in (0, 1):
         return share
     digits = int(math.log10(max(counts.sum() - least, 10)))
-    step = 10**-digits
-    return round(min(max(share, step), 1 - step), digits)
+    first_digit = math.ceil(-math.log10(min(share, 1 - share)))
+    return round(share, max(digits, first_digit))
 
 
 def has_small_count(counts: Array, least: int) -> bool:
