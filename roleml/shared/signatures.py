@@ -1,4 +1,4 @@
-"""The signatures and annotations of functions and classes. The package reads them only through this module.
+"""The signatures and annotations of functions and classes. The package reads signatures only here.
 
 From Python 3.14 on, an annotation is evaluated when somebody reads it. So it may name a class that is defined
 further down, or imported only for type checkers, and `inspect.signature` then raises NameError. The functions

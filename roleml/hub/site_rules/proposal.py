@@ -185,15 +185,26 @@ class Proposal:
 
 
 def _describe_few_training_rows(reading: Mapping[str, Any]) -> str:
-    """Describe the training rows if `latest` or a large held-out share makes them few, or else return ""."""
+    """Describe the training rows if `latest`, `stride` or a held-out share makes them few, or return ""."""
     held_out = [reading.get(part, getattr(ReadOptions, part)) for part in ("validation", "test")]
-    share = 1 - sum(each for each in held_out if isinstance(each, int | float) and 0 < each < 1)
+    held_out_share = sum(each for each in held_out if isinstance(each, int | float) and 0 < each < 1)
+    share = max(1 - held_out_share, 0) * _share_in_windows(reading)
     latest = reading.get("latest")
     if not isinstance(latest, int | float) or not 0 < latest < math.inf:
-        return f"about {share:.0%} of the rows" if share < _USUAL_TRAINING_SHARE else ""
-    if reading.get("group"):  # whole series are held out
-        return f"at most the latest {counted(int(latest), 'row')} of each series"
-    return f"about {round(share * latest):,} of the latest {counted(int(latest), 'row')} of each series"
+        return f"about {100 * share:.2g}% of the rows" if share < _USUAL_TRAINING_SHARE else ""
+    rows = f"the latest {int(latest):,} {'row' if latest == 1 else 'rows'} of each series"
+    if not reading.get("group"):
+        return f"about {round(share * latest):,} of {rows}"
+    in_windows = round(_share_in_windows(reading) * latest)  # whole series are held out
+    return f"at most {rows}" if in_windows >= latest else f"about {in_windows:,} of {rows}"
+
+
+def _share_in_windows(reading: Mapping[str, Any]) -> float:
+    """Return the share of the rows that windows cover. It is below 1 if `stride` leaves gaps."""
+    window, horizon, stride = (reading.get(name) or 0 for name in ("window", "horizon", "stride"))
+    if not all(isinstance(each, int) for each in (window, horizon, stride)) or min(window, stride) < 1:
+        return 1
+    return float(min((window + max(horizon, 0)) / stride, 1))
 
 
 def _model_name(role: Any) -> str:

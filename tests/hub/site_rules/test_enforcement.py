@@ -539,6 +539,11 @@ def window_run(**options: Any) -> dict[str, Any]:
         (network_run(), "trains on all training rows"),
         (network_run(test=0.85), "trains on about 5% of the rows"),
         (window_run(latest=52), "trains on about 36 of the latest 52 rows of each series"),
+        (window_run(stride=500), "trains on about 0.42% of the rows"),
+        (
+            window_run(stride=40, latest=10_000),
+            "trains on about 525 of the latest 10,000 rows of each series",
+        ),
         (
             window_run(latest=900, test=0.8),
             "trains on about 90 of the latest 900 rows of each series",
