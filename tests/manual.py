@@ -10,8 +10,6 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from PIL import Image
-
 from tests.programs import ROOT
 
 DOCS = ROOT / "docs"
@@ -114,6 +112,8 @@ def write_named_blocks(folder: Path, page: Path) -> None:
 
 
 def write_photos(folder: Path) -> None:
+    from PIL import Image
+
     for name, colour in (("cat", "orange"), ("dog", "blue")):
         (folder / name).mkdir(parents=True)
         for number in range(50):

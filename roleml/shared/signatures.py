@@ -8,7 +8,6 @@ here give strings in that case, just as `from __future__ import annotations` wou
 from __future__ import annotations
 
 import inspect
-import pickle
 import sys
 import traceback
 from collections.abc import Callable, Iterator
@@ -59,7 +58,9 @@ def explaining_annotation_errors() -> Iterator[None]:
         frames = [each for each in traceback.extract_tb(error.__traceback__) if each.name == "__annotate__"]
         if not frames:
             raise
-        raise pickle.PicklingError(
+        from pickle import PicklingError  # the codec must load without pickle
+
+        raise PicklingError(
             f"an annotation in {frames[-1].filename} cannot be evaluated ({error}); "
             "begin that file or cell with 'from __future__ import annotations'"
         ) from error
