@@ -87,6 +87,7 @@ RML-M012 MsgConnectionError
 RML-M013 HandshakeError
 RML-M014 HandwaveError
 RML-M015 InvocationCancelledError
+RML-M016 IgnoredLoginError
 RML-D001 AbsentError
 RML-D002 DeploymentError
 RML-D003 RunEndedError

@@ -23,6 +23,8 @@ REMEDY = (
 class IgnoredLoginError(MsgConnectionError):
     """No actor answers the observer's login."""
 
+    code = "RML-M016"
+
     def __init__(self, actors: Collection[str]) -> None:
         self.cause = describe_ignoring(actors)
         super().__init__(f"{self.cause}; {REMEDY}")

@@ -102,7 +102,7 @@ def running(stack: Stack) -> Iterator[dict[str, Program]]:
         yield started
 
 
-def test_a_run_begins_again_after_a_restart_of_the_server_and_continues_without_a_killed_client(
+def test_a_run_begins_again_after_a_restart_of_the_server_and_continues_with_a_replaced_client(
     node: Node, tmp_path: Path
 ) -> None:
     stack = Stack(tmp_path, node)
@@ -116,17 +116,18 @@ def test_a_run_begins_again_after_a_restart_of_the_server_and_continues_without_
             conductor.line_with("the server is back")
             conductor.line_with("round   1: ")
             programs["host0"].kill()
-            assert conductor.end() == 0, conductor.text
+            with stack.start("client", "host3"):
+                assert conductor.end() == 0, conductor.text
             again = stack.run("conductor")  # as in `docker compose up --scale client=5`
     assert "the run is complete" in again
     assert "accuracy" not in again
     summary = json.loads((tmp_path / "results/summary.json").read_text(encoding="utf-8"))
     assert summary["rounds"] == ROUNDS
     assert summary["accuracy"] > 0.6
-    assert summary["clients"] == ["client-host0", "client-host1", "client-host2"]
+    assert summary["clients"] == [f"client-host{number}" for number in range(4)]
     asked = {entry.step: entry.values["participants"] for entry in read_record(tmp_path / "results" / RECORD)}
     assert sorted(asked) == list(range(ROUNDS + 1))  # one more for the begin
-    assert asked[ROUNDS] == ["client-host1/trainer", "client-host2/trainer"]
+    assert asked[ROUNDS] == [f"client-host{number}/trainer" for number in (1, 2, 3)]
     assert (tmp_path / "results/model.npz").is_file()
 
 

@@ -254,7 +254,7 @@ def check_stored(predictor: Any) -> None:
     schema, options = predictor.preparation.schema, predictor.preparation.options
     table = pd.DataFrame({name: ["a"] * ROWS for name in (options.series, options.group) if name})
     if options.time_column:
-        table[options.time_column] = pd.date_range("2026-01-01", periods=ROWS, freq="min")
+        table[options.time_column] = pd.date_range("2026-01-01", periods=ROWS, freq=options.resample or "min")
     for column in schema.inputs:
         values = pd.Series(random.normal(column.mean, column.std or 1, ROWS))
         values = values.clip(*(options.valid or {}).get(column.name, (None, None)))

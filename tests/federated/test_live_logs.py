@@ -133,9 +133,8 @@ def test_each_series_gets_its_latest_answers_and_predict_inherits_no_latest():
         ("b", 397),
         ("b", 399),
     ]
-    assert (
-        run.predict_proba(table, latest=2).tolist() == run.predict_proba(table)[[194, 195, -2, -1]].tolist()
-    )
+    # The last digits of a matrix product depend on the size of its batch.
+    assert run.predict_proba(table, latest=2) == pytest.approx(run.predict_proba(table)[[194, 195, -2, -1]])
 
 
 def test_a_row_that_ends_no_window_gets_no_answer(models, warnings_of, capsys):

@@ -125,7 +125,12 @@ def test_a_worker_answers_each_call_with_its_value_or_error_until_it_is_stopped(
     calls: Any = Calls(("busy",), ("start",), ("stop", 30), ("busy",))
     carry_out_calls(host, calls)
     busy, (number, value, error), stopped = calls.sent
-    assert (busy, number, value, stopped) == ((1, set(), None), 2, None, (3, ([], host.warnings()), None))
+    assert (busy, number, value, stopped) == (
+        (1, set(), None),
+        2,
+        None,
+        (3, ([], host.warnings(), None), None),
+    )
     assert isinstance(error, TypeError)
     assert vars(error)["remote_traceback"].startswith("Traceback")
 

@@ -33,7 +33,7 @@ LIBRARY = Path(roleml.library.__file__).parent
 FILES = ["federated/coordinator", "federated/aggregator", "trainers/epoch"]
 #: Functions that ask whether a method is inherited from a base class. They do not withhold a feature for it.
 HARMLESS_QUESTIONS = {
-    "experiments.checks.calls.calls_without_wait",  # these two only choose a note of `roleml check`
+    "experiments.checks.calls._own_bases",  # these two only choose a note of `roleml check`
     "experiments.checks.start_order._acts_at_start",
     "library.algorithms.registry._inherits",  # finds missing and misspelt methods, to tell the user
     "library.data.generic.templates.reader_of",  # calls an overridden `take`, and else does the same faster
