@@ -105,8 +105,8 @@ class HandlerDecorator:
     An expanded handler can also be called with its own signature, by ``super()`` or in a test. Only a call
     with exactly two mappings after the caller, and no keywords, is interpreted as ``args`` and ``payloads``.
 
-    An override without a decorator is expanded too, if it has its parent's parameters, and it can pass any
-    values to ``super()``. One that takes ``*args``, or two parameters of other names, gets the two dicts.
+    An override without a decorator is expanded like its parent, unless it takes the message's two dicts: see
+    "Subclass a role" in the manual. If it is expanded, it can pass any values to ``super()``.
     """
 
     def __init__(self, *, expand: bool = False) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from contextvars import ContextVar
 from types import FunctionType
 from typing import Any, NamedTuple
@@ -16,6 +16,8 @@ Method = Callable[..., Any]
 
 #: the attribute by which a result of `make_expandable` refers to itself; `functools.wraps` may copy it
 _EXPANDABLE = "__roleml_expandable__"
+#: stands for a parameter such as `**options`, whatever its name
+_OPTIONS = "**"
 
 
 class _RunningOverride(NamedTuple):
@@ -32,24 +34,35 @@ _running: ContextVar[_RunningOverride | None] = ContextVar("running_override", d
 def takes_entries(override: Method, parents: Sequence[Method]) -> bool:
     """Return True if an override takes the entries of a message, and False if it takes the two dicts.
 
+    An override is expanded like its parent, unless it takes the message's two dicts: in `*args`, or in its
+    first two parameters after the caller, if one has a new name and no others are required. A new name other
+    than `payloads` is just an added parameter if the override keeps all of its parent's parameters, and these
+    outnumber its new required ones.
+
     `parents` are the methods that it overrides, beginning with the declared one, which is expanded.
     """
     signature = _fixed_signature(override, parents)
     if signature is None:
         return False
-    try:
-        signature.bind(*[None] * 4)
-    except TypeError:
-        return True  # it cannot take the two dicts
-    first, second = list(signature.parameters.values())[2:4]
-    if second.name == "payloads":
-        return False
-    known = _parameter_names(parents[0])
-    if first.name in known:
-        return second.name in known or second.default is not second.empty
-    own = _parameter_names(override)
-    has_added_options = bool(known) and known < own and len(own) > 2
-    return has_added_options and first.default is not first.empty
+    if not _accepts_two_values(signature):
+        return True
+    own = _parameters(signature)
+    inherited = _parameters(signature_of(parents[0])).keys()
+    new_names = set(list(own)[:2]) - inherited
+    if not new_names:
+        return True
+    return "payloads" not in new_names and _only_adds_parameters(own, inherited)
+
+
+def _only_adds_parameters(own: Mapping[str, inspect.Parameter], inherited: Set[str]) -> bool:
+    """Return True if an override keeps all inherited parameters, and these outnumber its new required ones.
+
+    With fewer, as in `(weights, extra)` over `(weights)`, it may be a released program that takes the dicts.
+    """
+    keeps_all = _OPTIONS in own or inherited <= own.keys()
+    kept = own.keys() & inherited
+    new_required = _required_names(own) - inherited
+    return keeps_all and len(kept) > len(new_required)
 
 
 def _fixed_signature(method: Any, parents: Sequence[Method]) -> inspect.Signature | None:
@@ -68,10 +81,38 @@ def _fixed_signature(method: Any, parents: Sequence[Method]) -> inspect.Signatur
     return None
 
 
-def _parameter_names(method: Method) -> set[str]:
-    """Return the names of a handler's parameters after the caller, without `*args` and `**options`."""
-    parameters = list(signature_of(method).parameters.values())[2:]
-    return {each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)}
+def _accepts_two_values(signature: inspect.Signature) -> bool:
+    """Return True if a handler can be called with just two values after the caller."""
+    try:
+        signature.bind(*[None] * 4)
+    except TypeError:
+        return False
+    return True
+
+
+def _parameters(signature: inspect.Signature) -> dict[str, inspect.Parameter]:
+    """Return a handler's parameters after the caller, without `*args`. `_OPTIONS` names its `**options`."""
+    return {
+        _OPTIONS if each.kind is each.VAR_KEYWORD else each.name: each
+        for each in list(signature.parameters.values())[2:]
+        if each.kind is not each.VAR_POSITIONAL
+    }
+
+
+def _required_names(parameters: Mapping[str, inspect.Parameter]) -> set[str]:
+    return {name for name, each in parameters.items() if each.default is each.empty} - {_OPTIONS}
+
+
+def _inherited_defaults(override: Method, parents: Sequence[Method]) -> dict[str, object]:
+    """Return the default that the nearest parent has for each required parameter of an override."""
+    required = _required_names(_parameters(_fixed_signature(override, parents) or inspect.Signature()))
+    return {
+        name: each.default
+        for parent in parents
+        if isinstance(parent, FunctionType)
+        for name, each in _parameters(signature_of(parent)).items()
+        if name in required and each.default is not each.empty
+    }
 
 
 def make_expandable(method: Method, expansions_of: Callable[[type], Mapping[Method, Method]]) -> Method:
@@ -100,9 +141,12 @@ def expand_override(expandable: Method, parents: Sequence[Method], *, is_event_h
     """Return the expanded handler for a result of `make_expandable`."""
     method = as_written(expandable)
     originals = [inspect.unwrap(parent) for parent in parents]
+    defaults = _inherited_defaults(method, parents)
 
     @functools.wraps(method)
     def run_override(self: object, /, *given: Any, **keywords: Any) -> Any:
+        if len(given) == 1:  # only the caller, as for a message
+            keywords = defaults | keywords
         token = _running.set(_RunningOverride(self, originals, (*given, *keywords.values())))
         try:
             return method(self, *given, **keywords)
@@ -120,14 +164,13 @@ def are_values(role: object, method: Method, first: Mapping[Any, Any], second: M
     override = _running.get()
     if override is None or override.role is not role or inspect.unwrap(method) not in override.parents:
         return False
-    try:
-        signature_of(method).bind(*[None] * 4)
-    except TypeError:
+    signature = signature_of(method)
+    if not _accepts_two_values(signature):
         return False
     if any(_is_derived_from(first, value) or _is_derived_from(second, value) for value in override.values):
         return True
     keys, accepted = {*first, *second} - {ROUND_HINT}, accepted_names(method)
-    is_message = not keys.isdisjoint(_parameter_names(method)) and (accepted is None or keys <= accepted)
+    is_message = not keys.isdisjoint(_parameters(signature)) and (accepted is None or keys <= accepted)
     return not is_message
 
 

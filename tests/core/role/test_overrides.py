@@ -75,7 +75,7 @@ def test_an_override_with_its_parents_parameters_gets_the_entries(actors: Actors
     [
         (lambda self, caller, **options: options, {"freeze": True}),
         (lambda self, caller, freeze, **options: freeze, True),
-        (lambda self, caller, freeze, verbose=False: freeze, True),
+        (lambda self, caller, freeze, verbose=False, **options: freeze, True),
         (lambda self, caller, verbose=False, reset=False, freeze=False: freeze, True),
         (lambda self, caller, meta, data, reset=False, freeze=False: meta, {"freeze": True}),
         (lambda self, caller, args, payloads: args, {"freeze": True}),
@@ -88,6 +88,57 @@ def test_an_override_with_its_parents_parameters_gets_the_entries(actors: Actors
 )
 def test_the_parameters_decide_between_entries_and_dicts(override, result) -> None:
     assert type("Child", (Trainer,), {"train": override})().train(CALLER, {"freeze": True}, {}) == result
+
+
+def handler_with(parameters: str):
+    """Return a method that returns its arguments by name."""
+    return eval(f"lambda self, caller, {parameters}: locals()")
+
+
+@pytest.mark.parametrize(
+    ("parent", "child", "is_expanded"),
+    [
+        ("params, epochs=1, lr=0.1", "params, mu, epochs=1, lr=0.1", True),
+        ("params, epochs=1, lr=0.1", "mu, params, epochs=1, lr=0.1", True),
+        ("params, epochs=1, lr=0.1", "params, mu=0.1, **rest", True),
+        ("params, epochs=1, lr=0.1", "params, epochs=1", True),
+        ("params, epochs=1, lr=0.1", "params, data=None", False),
+        ("params, epochs=1, lr=0.1", "meta, data, **rest", False),
+        ("params=1, **options", "mu=0.1, params=1, **options", True),
+        ("params, **options", "params, mu, **rest", True),
+        ("params, **options", "params, data=None", False),
+        ("**options", "params=1, lr=0.1, **options", True),
+        ("**options", "meta=None, data=None", False),
+        ("params=1", "mu=0.1, nu=0.1, params=1", True),
+        ("params", "params, limit=1", True),
+        ("params", "params, limit", False),
+        ("params", "meta, params", False),
+        ("params", "params, payloads=None", False),
+        ("params", "params, mu, nu", True),
+        ("", "meta=None, data=None", False),
+    ],
+)
+def test_added_parameters_are_told_from_renamed_dicts(parent, child, is_expanded) -> None:
+    base = type("Parent", (Role,), {"fit": Service("fit", expand=True)(handler_with(parent))})
+    args = {"params": 5} | {name: 0 for name in ("mu", "nu") if name in child}
+    got = type("Child", (base,), {"fit": handler_with(child)})().fit(CALLER, args, {})
+    assert (got.get("params") == 5, args in got.values()) == (is_expanded, not is_expanded)
+
+
+def test_an_override_inherits_the_defaults_that_it_lacks() -> None:
+    class Child(Trainer):
+        def train(self, caller, reset, freeze):
+            return super().train(caller, reset, freeze)
+
+    class Resetting(Trainer):
+        def train(self, caller, reset=True, freeze=False):
+            return reset, freeze
+
+    class Both(Child, Resetting): ...
+
+    assert Child().train(CALLER, {"freeze": True}, {}) == (False, True)
+    assert Child().train(CALLER, True, False) == (True, False)
+    assert Both().train(CALLER, {}, {}) == (True, False)
 
 
 @pytest.mark.parametrize(
