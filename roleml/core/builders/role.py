@@ -32,6 +32,7 @@ from roleml.core.builders.resolve import MISSING, resolve
 from roleml.core.builders.role_options import check_option_types
 from roleml.core.role.base import Role
 from roleml.core.role.elements import ConstructStrategy, Element, ElementImplementation
+from roleml.core.role.mistakes import reject_deferred_methods
 from roleml.core.role.naming import to_standardized_name
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.types import is_instance, is_subclass, type_name
@@ -165,6 +166,10 @@ class RoleBuilder:
             text = f"{self.config.cls!r} is not a role class (a subclass of roleml.essentials.Role)"
             problems.add(self._class_path, text, WrongTypeError, at_value=True)
             return
+        try:
+            reject_deferred_methods(cls)
+        except TypeError as error:
+            problems.add(self._class_path, str(error), WrongTypeError, at_value=True)
         self._check_options(cls, problems, templates)
         impls = {}
         for element_name, (spec, path) in self._element_specs(cls, problems).items():

@@ -173,6 +173,7 @@ class Role:
 
         Raises:
             RuntimeError: this object is already a role of an actor, or has its own attribute `_base`.
+            TypeError: its ``run()`` or a handler is ``async``, or a generator whose body would never run.
         """
         check_instance(self, name)
         if self._base is not None:

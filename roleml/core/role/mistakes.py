@@ -1,7 +1,8 @@
 """Mistakes in a role class that would otherwise be silent.
 
-A declaration that can never work is an error when its class is defined. Anything else may be part of a
-program that works. It is a warning when the role is added to an actor, and a note of `roleml check`.
+A name that can never work is an error when its class is defined. A method whose body would never run is an
+error when the role is added to an actor, and in `roleml check`. Anything else may be part of a program that
+works. It is a warning when the role is added, and a note of `roleml check`.
 """
 
 from __future__ import annotations
@@ -52,10 +53,7 @@ _warnings_by_class: WeakKeyDictionary[type, list[str]] = WeakKeyDictionary()
 
 
 def check_class(cls: type, table: Declarations) -> None:
-    """Raise TypeError for a declaration that can never work. Call this before the class has its registries.
-
-    Only the class's own methods are checked for `async` and `yield`, since it may wrap those of a mixin.
-    """
+    """Raise TypeError for a name that can never work. Call this before the class has its registries."""
     body = vars(cls)
     channels = {*table.methods, *table.events.values()}
     others = {*table.elements.values(), *chain.from_iterable(table.plugin_attributes.values())}
@@ -63,13 +61,6 @@ def check_class(cls: type, table: Declarations) -> None:
     for name in (*REGISTRIES, *_ATTACHED):
         if name in channels or (name in others and name in REGISTRIES):
             raise TypeError(_describe_unusable_name(cls, name, is_channel=name in channels))
-    for name in table.methods.keys() & body.keys():
-        if name in table.event_handlers or name in table.member_handlers:
-            reject_deferred(as_written(body[name]))
-        else:
-            reject_async(as_written(body[name]))
-    if Runnable in cls.__mro__:
-        reject_deferred(body.get("run"))
     if replaced := _own_uses(cls, REGISTRIES):
         setattr(cls, _REPLACED, replaced)
 
@@ -90,13 +81,28 @@ def _own_uses(cls: type, taken: tuple[str, ...]) -> tuple[str, ...]:
     return () if names == taken else names
 
 
+def reject_deferred_methods(cls: type) -> None:
+    """Raise TypeError if an actor would call a method of a role class whose body would never run.
+
+    Such a class may still be a base, whose subclass calls ``asyncio.run(super().run())``.
+    """
+    table = declarations_of(cls)
+    for name, methods in table.methods.items():
+        reject = reject_async if _is_channel(table, name) else reject_deferred
+        reject(as_written(methods[-1]))
+    if Runnable in cls.__mro__:
+        reject_deferred(getattr(cls, "run", None))
+
+
 def check_instance(role: Any, name: str) -> None:
     """Log the warnings about a role that is about to be added to an actor as `name`.
 
     Raises:
         RuntimeError: the role uses `_base` for something else.
+        TypeError: see `reject_deferred_methods`.
     """
     cls = type(role)
+    reject_deferred_methods(cls)
     if role._base is not None:
         if "_name" in vars(role) and "_logger" in vars(role):
             return  # it has been added before

@@ -191,6 +191,10 @@ DEFERRED = pytest.mark.parametrize(
 )
 
 
+def attach(*bases: type, **body: object) -> None:
+    type("Child", bases, body)().attach("child", object())
+
+
 @DEFERRED
 def test_run_and_handlers_whose_body_would_never_run_are_rejected(actors: Actors, method, text) -> None:
     class Supervisor(Monitor):
@@ -200,12 +204,13 @@ def test_run_and_handlers_whose_body_would_never_run_are_rejected(actors: Actors
     probe = Probe()
     actors.start("A", {"source": Emitter(), "probe": probe})
     for mistake in (
-        lambda: type("Poller", (Role, Runnable), {"run": method}),
+        lambda: attach(Role, Runnable, run=method),
+        lambda: attach(type("Mixin", (), {"run": method}), Role, Runnable),
         lambda: EventHandler("peer", "news")(method),
         lambda: EventHandler("peer", "news", expand=True)(method),
         lambda: MemberHandler("peer")(method),
-        lambda: type("Child", (Supervisor,), {"on_outcome": method}),
-        lambda: type("Child", (Supervisor,), {"on_peer": method}),
+        lambda: attach(Supervisor, on_outcome=method),
+        lambda: attach(Supervisor, on_peer=method),
         lambda: probe.subscribe(RoleInstanceID("A", "source"), "news", method),
     ):
         with pytest.raises(TypeError, match=text):
@@ -215,7 +220,7 @@ def test_run_and_handlers_whose_body_would_never_run_are_rejected(actors: Actors
 def test_an_async_override_of_a_service_is_rejected() -> None:
     parent = type("Parent", (Role,), {"ask": Service("ask")(lambda self, caller, args, payloads: None)})
     with pytest.raises(TypeError, match="is an async function"):
-        type("Child", (parent,), {"ask": coroutine})
+        attach(parent, ask=coroutine)
 
 
 def test_an_expanded_override_is_rejected_like_any_other() -> None:
@@ -226,9 +231,9 @@ def test_an_expanded_override_is_rejected_like_any_other() -> None:
 
     parent = type("Parent", (Role,), {"ask": Service("ask", expand=True)(lambda self, caller, job: None)})
     with pytest.raises(TypeError, match="ask is an async function"):
-        type("Child", (parent,), {"ask": ask})
+        attach(parent, ask=ask)
     with pytest.raises(TypeError, match="on_outcome is a generator"):
-        type("Child", (Monitor,), {"on_outcome": on_outcome})
+        attach(Monitor, on_outcome=on_outcome)
 
 
 def test_the_result_of_an_async_function_cannot_be_sent_and_the_error_says_why() -> None:
@@ -238,23 +243,37 @@ def test_the_result_of_an_async_function_cannot_be_sent_and_the_error_says_why()
 
 
 @DEFERRED
-def test_behind_a_decorator_or_in_a_mixin_they_fail_when_called(actors: Actors, caplog, method, text) -> None:
+def test_behind_a_decorator_they_fail_when_called(actors: Actors, caplog, method, text) -> None:
     body = {"on_news": EventHandler("source", "news")(logged(method))}
-    cls = type("Poller", (type("Mixin", (), {"run": method}), Role, Runnable), body)
+    cls = type("Poller", (Role, Runnable), {**body, "run": logged(method)})
     source = Emitter()
     actors.start("A", {"source": source, "poller": cls()})
     source.news.emit()
     wait_until(lambda: sum(text in str(each.exc_info) for each in caplog.records) == 2)
 
 
-def test_a_role_may_run_the_async_method_of_its_mixin(actors: Actors) -> None:
-    class Mixin:
-        async def run(self):
-            self.note(self.id, {"ran": True}, {})
+class AsyncPoller(Monitor, Runnable):
+    async def run(self):
+        self.note(self.id, {"ran": True}, {})
 
-    class Poller(Mixin, Probe, Runnable):
+    async def on_outcome(self, source, job): ...
+
+
+def test_roleml_check_rejects_an_async_method_that_would_be_called(tmp_path, capsys) -> None:
+    roles = {"poller": f"{__name__}.AsyncPoller", "source": "tests.actors.Emitter"}
+    file = tmp_path / "run.json"
+    file.write_text(json.dumps({"profiles": [{"name": "lab", "roles": roles}]}), encoding="utf-8")
+    assert main(["check", str(file)]) != 0
+    assert "is an async function" in "".join(capsys.readouterr())
+
+
+def test_a_role_may_run_the_async_methods_of_its_base(actors: Actors) -> None:
+    class Poller(AsyncPoller):
         def run(self):
             asyncio.run(super().run())
+
+        def on_outcome(self, source, job):
+            asyncio.run(super().on_outcome(source, job))
 
     poller = Poller()
     actors.start("A", {"poller": poller})
