@@ -17,6 +17,7 @@ from pathlib import Path
 from types import ModuleType
 from weakref import WeakValueDictionary
 
+from roleml.shared.module_data import holds_data
 from roleml.shared.module_files import is_installed
 
 #: by the name and the file of a module: the file's time and size at the last import
@@ -81,7 +82,8 @@ class ReusedModules:
     """Outdated modules that somebody still holds, as a notebook does after ``import m``.
 
     The next import of such a module runs in the same object. Its holder then sees the code that a run has
-    used, and `importlib.reload` keeps working. A module that nobody holds is simply replaced.
+    used, and `importlib.reload` keeps working. A module that nobody holds is simply replaced. So is an
+    unedited one with data, which its holder keeps.
     """
 
     def __init__(self) -> None:
@@ -100,6 +102,7 @@ class ReusedModules:
             module is not None
             and isinstance(spec.loader, SourceFileLoader)
             and _file_of(module) == spec.origin
+            and (changed_files({spec.name: module}) or not holds_data(module, spec.loader.path))
         ):
             spec.loader = _InPlaceLoader(spec.name, spec.loader.path, self._modules)
 

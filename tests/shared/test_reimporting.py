@@ -61,6 +61,40 @@ def test_an_edit_of_a_helper_reaches_its_importers_and_removes_deleted_names(fol
     assert (loaded(folder, "edited.X"), module.X, hasattr(helper, "OLD")) == (1, 1, False)
 
 
+STORE = "RESULTS = []\nBEST: float = 0.0\nclass Log:\n    lines = []\n"
+
+
+@pytest.mark.parametrize(
+    ("more", "change", "check"),
+    [
+        ("", "store.RESULTS.append(1)", "store.RESULTS"),
+        ("", "store.BEST = 0.9", "store.BEST"),
+        ("", "store.extra = 2", "hasattr(store, 'extra')"),
+        ("", "store.Log.lines.append(1)", "store.Log.lines"),
+        ("SEEN = dict()", "store.SEEN[1] = 1", "store.SEEN"),
+    ],
+)
+def test_an_unedited_module_keeps_its_data_and_the_run_gets_a_fresh_one(folder, more, change, check):
+    write(folder / "edited_store.py", STORE + more)
+    write(folder / "edited.py", "import edited_store as store")
+    store = importlib.import_module("edited").store
+    exec(change, {"store": store})
+    write(folder / "edited.py", "import edited_store as store  # an edit")
+    assert not eval(check, {"store": loaded(folder, "edited.store")})
+    assert eval(check, {"store": store})
+
+
+def test_an_unedited_module_without_data_can_still_be_reloaded(folder):
+    write(
+        folder / "edited_store.py", STORE + "import logging\nfrom math import pi\nlog = logging.getLogger()"
+    )
+    write(folder / "edited.py", "import edited_store as store")
+    store = importlib.import_module("edited").store
+    write(folder / "edited.py", "import edited_store as store  # an edit")
+    assert loaded(folder, "edited.store") is store
+    assert importlib.reload(store) is store
+
+
 @pytest.mark.parametrize("name", ["edited_plots", "edited.plots"])
 def test_a_module_that_the_run_does_not_use_can_be_reloaded_or_used_later(folder, name):
     file = folder / f"{name.replace('.', '/')}.py"
