@@ -248,6 +248,8 @@ class Relationships(ObservableTable[RelationshipListener]):
         super().__init__()
         self._actor_name = actor_name
         self._misspelt_names: tuple[str, ...] = ()
+        #: the relationships that exist only since a link has created them, and may be misspelt
+        self._only_linked: tuple[str, ...] = ()
         # The members of each relationship under its own name, in the order added (the dict serves as an
         # ordered set). For each alias, the name it was linked to, which may be an alias, too. Every look-up
         # follows the chain of aliases, so a later link also applies to all earlier names.
@@ -264,7 +266,9 @@ class Relationships(ObservableTable[RelationshipListener]):
         """Add members, and create the relationship if necessary. Raises `ValueError` without an instance."""
         added = self._required(name, "added", instances)
         with self:
-            self._changeable_members(self._resolve(name)).update(dict.fromkeys(added))
+            own = self._resolve(name)
+            self._changeable_members(own).update(dict.fromkeys(added))
+            self._only_linked = tuple(each for each in self._only_linked if each != own)
             self._views.clear()
             self._announce_all(self.names_of(name), "add", added)
 
@@ -315,27 +319,35 @@ class Relationships(ObservableTable[RelationshipListener]):
         """
         with self._lock:
             own = self._resolve(name)
-            if own in self._members:
-                return self._changeable_members(own).keys()
-        self._warn_if_misspelt(name)
-        return _NOBODY
+            members = self._changeable_members(own).keys() if own in self._members else _NOBODY
+        if not members:
+            self._warn_if_misspelt(name)
+        return members
 
     def _warn_if_misspelt(self, name: object) -> None:
-        """Log a warning, once, if there is no relationship of this name, but one with a similar name."""
+        """Log a warning, once, if a name leads to no relationship, but one with a similar name exists."""
         with self._lock:
-            known = [*self._members, *self._links]
-            if not isinstance(name, str) or name in known or name in self._misspelt_names:
+            if not isinstance(name, str) or name in self._misspelt_names or self._is_declared(name):
                 return
-            similar = similar_relationship(name, known)
+            own_names = self.names_of(name)
+            known = [each for each in (*self._members, *self._links) if each not in own_names]
+            pairs = ((each, similar_relationship(each, known)) for each in own_names)
+            misspelt, similar = next((pair for pair in pairs if pair[1] is not None), (name, None))
             if similar is None:
                 return
-            self._misspelt_names += (name,)
+            self._misspelt_names += tuple(own_names)
         logger.warning(
-            "a role asks for the relationship %r, which %s does not have; did you mean %r?",
-            name,
+            "a role asks for the relationship %r, which %s does not have%s; did you mean %r?",
+            misspelt,
             f"actor {self._actor_name}" if self._actor_name else "its actor",
+            "" if misspelt == name else f" (it is linked as {name!r})",
             similar,
         )
+
+    def _is_declared(self, name: str) -> bool:
+        """Return True if a name leads to a relationship that is more than the target of a link."""
+        own = self._resolve(name)
+        return own in self._members and own not in self._only_linked
 
     def _changeable_members(self, own_name: str) -> dict[RoleInstanceID, None]:
         """Return the dict with a relationship's members. Create it if it is missing, or only a snapshot."""
@@ -349,7 +361,7 @@ class Relationships(ObservableTable[RelationshipListener]):
     def instance_belongs_to_relationship(self, instance: RoleInstanceIDTuple, name: str) -> bool:
         with self._lock:
             members = self._members.get(self._resolve(name))
-            if members is not None:
+            if members:
                 return instance in members
         if name != "manager":  # the runtime asks every actor for this one
             self._warn_if_misspelt(name)
@@ -374,6 +386,8 @@ class Relationships(ObservableTable[RelationshipListener]):
                     f"already; remove them first, or link {original!r} to it instead"
                 )
             target = self._resolve(original)
+            if target not in self._members:
+                self._only_linked += (target,)
             members = self._members.setdefault(target, {})
             if target != self._resolve(alias):
                 self._members.pop(alias, None)

@@ -538,3 +538,16 @@ def test_asking_for_a_misspelt_relationship_warns_once(ask, caplog: pytest.LogCa
         ("trainer", "trainers"),
         ("Neighbor", "neighbour"),
     ]
+    caplog.clear()
+    links = {"client": "trainer", "parent": "root", "helpers": "helper", "peer": "late", "group": "other"}
+    table = Relationships(
+        {"trainers": member, "parents": member, "lates": [], "groups": [], "other": []}, links
+    )
+    table.add_to_relationship("late", *member)
+    table.remove_from_relationship("late", *member)
+    for name in (*links, "client", "trainer"):
+        ask(table, name)
+    assert [each.getMessage().partition("relationship ")[2] for each in caplog.records] == [
+        "'trainer', which its actor does not have (it is linked as 'client'); did you mean 'trainers'?",
+        "'parent', which its actor does not have; did you mean 'parents'?",
+    ]
