@@ -121,7 +121,9 @@ class Runnables:
     def _end(self, name: str, role: Runnable, thread: threading.Thread, deadline: Deadline) -> bool:
         try:
             reject_deferred_result(role.stop())
-        except Exception as error:
+        except (KeyboardInterrupt, SystemExit):
+            raise
+        except BaseException as error:  # such as a cancellation of asyncio; the other roles must still stop
             self._failures.add(f"{self._ctx.profile.name}/{name}.stop()", "its role's end", error)
             logger.exception("stop() of role %s failed", name)
         if thread is threading.current_thread():

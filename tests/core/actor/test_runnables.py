@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import queue
 import threading
 from concurrent.futures import TimeoutError as NotYet
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 
 from roleml.core.actor import runnables
+from roleml.core.actor.actor import failures_of
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, Service, Task
@@ -312,3 +314,17 @@ def test_a_role_with_stop_gets_its_results(actors: Actors) -> None:
     slow.gate.open()
     stopping.result(DEADLINE_S)
     assert orderly.errors.empty()
+
+
+def test_a_base_exception_in_stop_is_recorded_and_the_other_roles_stop(actors: Actors) -> None:
+    class Cancelled(Running):
+        def stop(self) -> None:
+            super().stop()
+            raise asyncio.CancelledError
+
+    first, last = Running(), Cancelled()
+    actor = actors.start("A", {"first": first, "last": last})
+    assert actor.stop(DEADLINE_S)
+    assert first.stopped.is_set()
+    (failure,) = failures_of(actor).recorded()
+    assert (failure.handler, failure.error_type) == ("A/last.stop()", "CancelledError")
