@@ -111,6 +111,16 @@ class Boss(rml.Role, rml.Runnable):
         self.start().cancel()
         self.pause(2)
 
+    def cancel_late(self):
+        task = self.start()
+        self.pause(2)
+        task.cancel()
+
+    def cancel_unreachable(self):
+        task = self.call_task(rml.RoleInstanceID("nobody", "main"), "work", wait=False)
+        self.pause(2)
+        task.cancel()
+
     def relay(self):
         self.call_task("worker", "relay", {"seconds": 2})
         self.pause(3)

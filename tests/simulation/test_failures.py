@@ -76,11 +76,12 @@ def test_each_way_to_miss_the_failure_of_a_task_is_found():
         "drop": "never read its result: HandlerError: drop-w/main.work raised ValueError: no work today",
         "keep": "never read its result: HandlerError: keep-w/main.work raised ValueError",
         "give_up": "never read its result: HandlerError: give_up-w/main.work raised ValueError",
+        "cancel_late": "never read its result: HandlerError: cancel_late-w/main.work raised ValueError",
         "misspell": "ChannelNotFoundError: misspell-w/main has no task named 'wrok'",
         "call_back": "a callback of call_back/main failed on call_back-w/main.work: HandlerError",
     }
     actors = []
-    for plan in (*missed, "read", "cancel"):
+    for plan in (*missed, "read", "cancel", "cancel_unreachable"):
         actors += [actor(f"{plan}-w", "Worker"), actor(plan, "Boss", {"plan": plan}, worker=f"{plan}-w")]
     failures = run(write(*actors, clock="virtual")).failures
     assert len(failures) == len(missed), failures

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Any
 
-from roleml.core.actor.error_translation import at_caller
+from roleml.core.actor.error_translation import at_caller, is_unreachable
 from roleml.core.actor.failures import Failures
 from roleml.core.actor.incoming_calls import PARAMETERS, not_a_message_error
 from roleml.core.actor.starting import WAIT_KEY, Starting, is_member
@@ -83,8 +83,10 @@ class Invocation(TaskInvocation):
         self._mailbox.when_done(self._pending, callback)
 
     def cancel(self) -> bool:
-        self._failures.unread.pop(self._pending, None)  # after cancelling, the outcome does not matter
-        return self._mailbox.cancel(self._pending)
+        is_cancelled = self._mailbox.cancel(self._pending)
+        if not _has_failed_by_itself(self._pending):  # any other outcome no longer matters
+            self._failures.unread.pop(self._pending, None)
+        return is_cancelled
 
     def _wait(self, timeout: float | None) -> None:
         if not self._pending.wait(timeout):
@@ -105,6 +107,11 @@ class Invocation(TaskInvocation):
                 if not isinstance(error, Exception):
                     raise
                 logger.exception("a callback for %s failed", self._pending)
+
+
+def _has_failed_by_itself(task: Pending) -> bool:
+    """Return True if a task has failed, and not since its caller gave up or a role could not be reached."""
+    return task.error is not None and not task.forsaken and not is_unreachable(task.error)
 
 
 def _record_unread(pending: Pending, ctx: Context, failures: Failures) -> None:
