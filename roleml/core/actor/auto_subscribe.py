@@ -67,6 +67,7 @@ class AutoSubscription:
         except (RoleInteractionError, NoSuchRoleError, StatusError, ValueError, TypeError) as e:
             if not self.ended:
                 logger.error("%s cannot subscribe to %s of %s: %s", self.name, channel, member, e)
+                self.events.record_failure(self.name, self.tag, ChannelID(member, channel), e)
 
     def unsubscribe(self, members: Collection[RoleInstanceID]) -> None:
         for member in members:
@@ -77,26 +78,29 @@ class AutoSubscription:
         try:
             with self.role.ctx.activate():
                 return member == self.namesake or self.properties.extra_filter(member)
-        except Exception:
+        except Exception as e:
             logger.exception("extra_filter of %s.%s failed for %s", self.name, self.tag, member)
+            self.events.record_failure(self.name, self.tag, member, e)
             return False
 
 
 def auto_subscriptions(name: str, role: Role, events: Events, *, overlaps: bool) -> list[AutoSubscription]:
     """Return one for each declared event handler of the role whose conditions have values."""
-    return [
-        AutoSubscription(events, role, name, tag, resolved, overlaps)
-        for tag, properties in type(role).event_handlers.items()
-        if (resolved := _resolve(name, role, properties)) is not None
-    ]
+    subscriptions = []
+    for tag, properties in type(role).event_handlers.items():
+        channel = properties.channel_name
+        try:
+            resolved = _resolve(role, properties)
+        except AttributeError as e:
+            logger.error("role %s will not receive %s, because of a condition: %s", name, channel, e)
+            events.record_failure(name, tag, channel, e)
+        else:
+            subscriptions.append(AutoSubscription(events, role, name, tag, resolved, overlaps))
+    return subscriptions
 
 
-def _resolve(name: str, role: Role, properties: EventHandlerProperties) -> EventHandlerProperties | None:
-    """Replace ``attribute(...)`` in the conditions by this instance's values; ``None`` if one is missing."""
-    channel, conditions = properties.channel_name, properties.conditions.items()
-    try:
-        values = {k: getattr(role, v.name) if isinstance(v, attribute) else v for k, v in conditions}
-    except AttributeError as e:
-        logger.error("role %s will not receive %s, because of a condition: %s", name, channel, e)
-        return None
+def _resolve(role: Role, properties: EventHandlerProperties) -> EventHandlerProperties:
+    """Replace ``attribute(...)`` in the conditions by this instance's values, or raise AttributeError."""
+    conditions = properties.conditions.items()
+    values = {k: getattr(role, v.name) if isinstance(v, attribute) else v for k, v in conditions}
     return replace(properties, conditions=values)

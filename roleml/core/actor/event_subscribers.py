@@ -13,6 +13,7 @@ from roleml.core.actor.conditions import parse_conditions, plain_conditions
 from roleml.core.actor.error_translation import at_caller
 from roleml.core.actor.event_dispatch import EventDispatch, EventJob
 from roleml.core.actor.event_gaps import POSSIBLE_GAP, Gap, Receipt
+from roleml.core.actor.failures import Failures
 from roleml.core.actor.missed_events import MissedEvents
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.actor.subscriptions import ChannelID, Inlet, Inlets, Subscription
@@ -65,12 +66,14 @@ class Events:
         statuses: RoleStatusManager,
         dispatch: EventDispatch,
         losses: MissedEvents,
+        failures: Failures,
     ) -> None:
         self._ctx = ctx
         self._mailbox = mailbox
         self._statuses = statuses
         self._event_dispatch = dispatch
         self.losses = losses
+        self._failures = failures
         self._inlets = Inlets(dispatch.lock)
         mailbox.on_event(self._arrive)
         mailbox.on_outage(self._begin_outage)
@@ -563,7 +566,13 @@ class Events:
                 logger.log(
                     level, "cannot subscribe to %s of %s: %s", inlet.origin.channel, inlet.origin.source, e
                 )
+                for each in inlet.all() if missing else ():
+                    self.record_failure(each.subscriber, each.tag or "subscribe()", inlet.origin, e)
                 self._lose(inlet, discontinued=missing)
+
+    def record_failure(self, name: str, tag: str, event: object, error: Exception) -> None:
+        """Record that the handler `tag` of the role `name` could not subscribe, and so misses an event."""
+        self._failures.add(f"{self._ctx.profile.name}/{name}.{tag}", f"its subscription to {event}", error)
 
 
 def _keep_turn() -> None:

@@ -141,7 +141,7 @@ def wire(
         calls := Calls(ctx, mailbox, starting, incoming.role_names, failures),
         GroupCalls(calls, mailbox, collective),
         dispatch := EventDispatch(ctx, mailbox, statuses, stats, failures),
-        events := Events(ctx, mailbox, statuses, dispatch, MissedEvents(ctx, roles)),
+        events := Events(ctx, mailbox, statuses, dispatch, MissedEvents(ctx, roles), failures),
         sources := EventSources(ctx, mailbox, statuses, events),
         members := Members(ctx, mailbox, dispatch, events, sources),
         runnables := Runnables(ctx, mailbox, stats, failures, starting.wait),

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from roleml.core.actor.actor import failures_of
 from roleml.core.context import ActorProfile, Context, RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, EventHandler, Service, attribute
@@ -585,3 +586,17 @@ def test_many_actors_that_all_listen_to_each_other_start_together(actors: Actors
         node.news.emit()
     for name, node in nodes.items():
         assert {node.seen.get(timeout=DEADLINE_S) for _ in range(5)} == everyone - {at(f"{name}/node")}
+
+
+@pytest.mark.parametrize("step", [1, -1], ids=["the source starts last", "the source starts first"])
+def test_a_handler_for_an_event_that_its_member_lacks_is_a_failure(actors: Actors, step: int) -> None:
+    class Auditor(Role):
+        @EventHandler("bank", "booked")
+        def check(self, bank, args, payloads): ...
+
+    office = actors.make("office", {"main": Auditor()}, relationships={"bank": ["B/main"]})
+    for start in (office.start, lambda: actors.start("B", {"main": Role()}))[::step]:
+        start()
+    wait_until(failures_of(office).recorded)
+    (failure,) = failures_of(office).recorded()
+    assert failure.text.startswith("office/main.check failed on its subscription to B/main.booked")
