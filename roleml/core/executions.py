@@ -25,6 +25,8 @@ class Executions(ABC):
         self._is_open = False  # true while any execution may begin
         self._tickets: set[ExecutionTicket] = set()
         self._awaited = 0  # the number of threads to notify when any execution ends
+        #: the executions that were still running when the object ended; they are no longer counted
+        self.abandoned: tuple[ExecutionTicket, ...] = ()
 
     @property
     def executing(self) -> int:

@@ -394,7 +394,8 @@ class StatusControl(Executions):
                     self._enter(origin, tolerant=tolerant)
                     return False
                 with self._mutex:
-                    self._tickets.clear()  # the abandoned ones
+                    self.abandoned = tuple(self._tickets)
+                    self._tickets.clear()
             if Status.FINALIZING in path:
                 self._enter(Status.FINALIZING)
             self._enter(Status.TERMINATED)

@@ -135,6 +135,7 @@ def hosted(
     Raises:
         TypeError: `role` or a member is not an instance of a role class, or `members` lacks a list.
         RuntimeError: the role has no such element, or one of these objects has been hosted before.
+        TimeoutError: a handler or ``run()`` is still running five seconds after the stop.
     """
     _require_role(role, "the hosted role")
     role_id = RoleInstanceID(_HOST, _default_name(role) if name is None else name)
@@ -164,6 +165,7 @@ def hosted(
             add_note(error, text)
         raise
     actors.raise_first(actors.stop(breaks_off=not has_finished))
+    actors.require_ended()
 
 
 def _require_role(value: object, what: str) -> None:

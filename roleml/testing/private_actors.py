@@ -17,6 +17,7 @@ from roleml.core.actor.runnables import GRACE_S, has_own_stop
 from roleml.core.context import ActorProfile, Contacts, Context, Relationships, RoleInstanceID
 from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.core.role.base import Role
+from roleml.core.status import StatusControl
 from roleml.messaging.envelope import Kind
 from roleml.messaging.requests import Pending
 from roleml.shared.deadline import Deadline
@@ -40,6 +41,9 @@ class PrivateActors:
         #: by role whose ``run()`` has ended: its error
         self.ended_runs: dict[RoleInstanceID, BaseException | None] = {}
         self._raised: list[BaseException] = []
+        #: these know the handlers that a stop has abandoned
+        self._controls: dict[RoleInstanceID, StatusControl] = {}
+        self._runnables: set[RoleInstanceID] = set()
 
     def add(
         self, role_id: RoleInstanceID, role: Role, relationships: Mapping[str, Iterable[RoleInstanceID]]
@@ -50,6 +54,9 @@ class PrivateActors:
         failures_of(actor).keeps_errors = True
         actor.when_returned(partial(self._record_end_of_run, role_id))
         actor.add_role(role_id.instance_name, role)
+        self._controls[role_id] = actor.role_status_manager.ctrls[role_id.instance_name]
+        if isinstance(role, Runnable):
+            self._runnables.add(role_id)
         return actor
 
     def _record_end_of_run(self, role_id: RoleInstanceID, _: str, error: BaseException | None) -> None:
@@ -138,6 +145,26 @@ class PrivateActors:
         for actor in self._actors.values():
             actor.kill()  # cancels the tasks that have outlasted the stop
         return self._new(self._errors(runs, unnoticed_failures(at_end, before_stop)))
+
+    def require_ended(self) -> None:
+        """Raise TimeoutError if a handler or ``run()`` outlasts `stop`, which has cancelled all tasks."""
+        deadline = Deadline(GRACE_S)
+        while stuck := self._still_running():
+            if deadline.exhausted:
+                raise TimeoutError(
+                    f"still running {GRACE_S:g} s after the stop: {', '.join(stuck)}; look for a deadlock, "
+                    "or end a loop with rml.check_cancelled() in a task, and with stop() in run()"
+                )
+            time.sleep(_CHECK_S)
+
+    def _still_running(self) -> list[str]:
+        with self.changed:
+            runs = [f"run() of {role_id}" for role_id in sorted(self._runnables - self.ended_runs.keys())]
+        return runs + [
+            f"a handler of {role_id}"
+            for role_id, control in self._controls.items()
+            if not all(ticket.is_stopped for ticket in control.abandoned)
+        ]
 
     @staticmethod
     def _errors(

@@ -14,6 +14,7 @@ from subprocess import check_output
 import pytest
 
 import roleml.essentials as rml
+from roleml.core.role.channels import attribute
 from roleml.testing import hosted, private_actors
 from tests.actors import DEADLINE_S, wait_until
 
@@ -192,6 +193,58 @@ def test_an_endless_task_is_cancelled(monkeypatch, caplog):
         task = poller.call_task("poll")
     assert isinstance(task.exception(), rml.TaskCancelledError)
     assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
+
+
+def test_a_task_may_end_after_the_stop(monkeypatch):
+    class Poller(Runs):
+        def stop(self):
+            stopped.set()
+
+        @rml.Task(expand=True)
+        def poll(self, caller):
+            while True:
+                rml.check_cancelled()
+                time.sleep(0.01)
+
+    monkeypatch.setattr(private_actors, "_BRIEF_S", 0.1)
+    monkeypatch.setattr(private_actors, "STOP_TIMEOUT_S", 0.1)
+    stopped = threading.Event()
+    with hosted(Poller(lambda _: stopped.wait())) as poller:
+        poller.call_task("poll")
+
+
+@pytest.mark.parametrize("stuck", ["a handler", "run()"])
+def test_work_that_outlasts_the_stop_fails_the_block(monkeypatch, stuck):
+    class Stuck(Runs):
+        @rml.Task(expand=True)
+        def wait(self, caller):
+            released.wait()
+
+    monkeypatch.setattr(private_actors, "GRACE_S", 0.2)
+    monkeypatch.setattr(private_actors, "_BRIEF_S", 0.1)
+    released = threading.Event()
+    role = Stuck(lambda role: released.wait() if stuck == "run()" else role.call_task(role.id, "wait"))
+    try:
+        with pytest.raises(TimeoutError) as caught, hosted(role):
+            pass
+    finally:
+        released.set()
+    assert f"after the stop: {stuck} of hosted/stuck;" in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("declare", "error"),
+    [
+        (rml.EventHandler("bank", "boked"), rml.ChannelNotFoundError),
+        (rml.EventHandler("bank", "booked", extra_filter=fail), KeyError),
+        (rml.EventHandler("bank", "booked", conditions={"balance": attribute("limit")}), AttributeError),
+    ],
+)
+def test_a_handler_that_cannot_subscribe_fails_the_block(declare, error):
+    role = type("Deaf", (rml.Role,), {"check": declare(lambda *_: None)})()
+    with pytest.raises(error) as caught, hosted(role, members={"bank": [Runs(lambda _: None)]}):
+        pass
+    assert "hosted/deaf.check failed on its subscription to" in notes_of(caught)
 
 
 async def stop_later(_): ...
