@@ -336,3 +336,10 @@ def test_wrong_arguments_are_rejected(role, options, error, text):
 def test_it_needs_no_pytest():
     program = "import sys, roleml.testing; print({'pytest', 'pika', 'numpy'} & set(sys.modules))"
     assert check_output([sys.executable, "-c", program], text=True).strip() == "set()"
+
+
+def test_cancelling_does_not_hide_an_earlier_failure():
+    with pytest.raises(rml.HandlerError, match="ZeroDivisionError"), hosted(Counter()) as counter:  # noqa: PT012
+        task = counter.call_task("divide", {"by": 0})
+        wait_until(lambda: "done" in repr(task))
+        assert not task.cancel()

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Any
 
-from roleml.core.actor.error_translation import at_caller, is_unreachable
+from roleml.core.actor.error_translation import at_caller
 from roleml.core.actor.failures import Failures
 from roleml.core.actor.incoming_calls import PARAMETERS, not_a_message_error
 from roleml.core.actor.starting import WAIT_KEY, Starting, is_member
@@ -21,6 +21,7 @@ from roleml.core.role.exceptions import (
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Message, TaskInvocation, as_message
 from roleml.messaging.envelope import NOT_STARTED, Kind, remark_of
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.requests import Pending
 from roleml.messaging.transport import Absence
@@ -110,8 +111,8 @@ class Invocation(TaskInvocation):
 
 
 def _has_failed_by_itself(task: Pending) -> bool:
-    """Return True if a task has failed, and not since its caller gave up or a role could not be reached."""
-    return task.error is not None and not task.forsaken and not is_unreachable(task.error)
+    """Return True if a task has failed, and not since its caller gave up or its actor was lost."""
+    return task.error is not None and not task.forsaken and not isinstance(task.error, MsgConnectionError)
 
 
 def _record_unread(pending: Pending, ctx: Context, failures: Failures) -> None:
