@@ -12,6 +12,7 @@ from roleml.cli.main import main
 from roleml.runs.run import Run
 from roleml.shared.yaml_files import save_yaml
 from roleml.simulation import Experiment, RunEndedError, run
+from tests.actors import DEADLINE_S
 from tests.imports import ROOT
 
 ROLES = "tests.simulation.failing_roles"
@@ -65,7 +66,9 @@ def test_a_failed_member_handler_is_named():
 @pytest.mark.posix
 def test_failures_in_workers_are_named():
     auditors = [actor(name, "Auditor", bank="branch") for name in ("a1", "a2")]
-    outcome = run(write(*auditors, actor("branch", "RunningBank")), workers=2)
+    branch = actor("branch", "RunningBank", first="a1", second="a2")
+    branch["wait_for_members_s"] = DEADLINE_S  # an auditor that starts later would miss the events
+    outcome = run(write(*auditors, branch), workers=2)
     assert sorted(text.partition(" ")[0] for text in outcome.failures) == ["a1/main.check", "a2/main.check"]
 
 
