@@ -18,7 +18,7 @@ from roleml.core.role.exceptions import (
     TaskCancelledError,
 )
 from roleml.core.status import StatusError
-from roleml.messaging.envelope import UNREACHABLE, Failure, FailureKind, remark_of, with_remark
+from roleml.messaging.envelope import STOPPING, UNREACHABLE, Failure, FailureKind, remark_of, with_remark
 from roleml.messaging.exceptions import (
     EncodeError,
     InvocationAbortError,
@@ -114,8 +114,8 @@ def at_caller(error: Exception) -> Exception:
         role_error.remote_type = error.remote_type
         role_error.remote_traceback = error.remote_traceback
         role_error.__cause__ = RemoteTraceback(error.remote_traceback) if error.remote_traceback else error
-        if remark_of(error) == UNREACHABLE:
-            with_remark(role_error, UNREACHABLE)
+        if remark_of(error) in (STOPPING, UNREACHABLE):
+            with_remark(role_error, remark_of(error))
     elif isinstance(error, RoleInteractionError):
         role_error = error
         if error.remote_type is None and error.__cause__ is not None:  # raised by a role of this actor
