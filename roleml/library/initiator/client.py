@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import threading
+import time
 from typing import Any, ClassVar
 
+from roleml.core.actor.actor import BaseActor, is_stopping
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, MemberHandlerProperties
 from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.status import Status
+from roleml.shared.deadline import CHECK_S, Deadline
 from roleml.shared.executors import waiting
 from roleml.shared.interfaces import Runnable
+
+#: the pause before a repeated registration that has failed is tried again
+RETRY_S = 10.0
 
 
 class ClientInitiator(Role, Runnable):
@@ -60,11 +67,41 @@ class ClientInitiator(Role, Runnable):
     @MemberHandler(RELATIONSHIP_NAME, "joined", "back", reconnections=True)
     def on_server(self, server: RoleInstanceID, _: MemberChange) -> None:
         """Register. If the server is not in service, this is called again when it is."""
+        is_renewal = self._registered.is_set()
+        if self.__register(server) or not is_renewal:  # `run` shows the reason of the first wait
+            return
+        with waiting(self.__describe_wait):
+            while self.__pause_before_retry(server):
+                if self.__register(server):
+                    return
+
+    def __register(self, server: RoleInstanceID) -> bool:
+        """Try to register once, and return True on success."""
         try:
             self.call(server, "register", args={"instance_name": self.rep_instance_name})
         except RoleInteractionError as error:
             self.__last_error = str(error).partition("\n")[0]
             self.logger.info("%s is not registered yet: %s", self.rep_instance_name, error)
-        else:
-            self.logger.info("%s is registered", self.rep_instance_name)
-            self._registered.set()
+            return False
+        self.logger.info("%s is registered", self.rep_instance_name)
+        self._registered.set()
+        return True
+
+    def __pause_before_retry(self, server: RoleInstanceID) -> bool:
+        """Wait for `RETRY_S`. Return False as soon as the server or this role is out of service."""
+        pause = Deadline(RETRY_S)
+        while self.__is_in_service() and self.__is_online(server):
+            if pause.exhausted:
+                return True
+            time.sleep(CHECK_S)
+        return False
+
+    def __is_in_service(self) -> bool:
+        if not isinstance(self.base, BaseActor) or is_stopping(self.base):
+            return False
+        control = self.base.role_status_manager.ctrls.get(self.name)
+        return control is not None and control.status is Status.READY
+
+    def __is_online(self, server: RoleInstanceID) -> bool:
+        offline = self.base.unconfirmed(self.name, self.RELATIONSHIP_NAME)
+        return server in self.ctx.members(self.RELATIONSHIP_NAME) and server not in offline
