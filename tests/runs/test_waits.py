@@ -19,6 +19,7 @@ from roleml.library.initiator.client import ClientInitiator
 from roleml.messaging.transport import wrapped_transports
 from roleml.monitoring.problems import problems
 from roleml.monitoring.survey import Sight, Survey
+from roleml.shared.deadline import Deadline
 from roleml.shared.explained_waits import explained_waits
 from tests.actors import DEADLINE_S, Actors, Probe, in_thread, wait_until
 from tests.cli.surveys import ROLE, online, surveyed
@@ -240,7 +241,8 @@ def test_the_remedy_is_not_a_lower_at_least_if_the_merger_needs_the_clients(acto
     fleet.join("a", "b", "c")
     fleet.stop("c")
     run = fleet.begin()
-    reason = "round 1 needs 3 clients, and 2 of 3 are online; start more, since the merger or secure sum needs them"
+    reason = "round 1 needs 3 clients, and 2 of 3 are online; "
+    reason += "start more, since the merger or secure sum needs them"
     wait_until(lambda: reasons(fleet.server) == [reason])
     run.cancel()
 
@@ -275,6 +277,39 @@ def test_a_round_that_waits_for_a_lost_client_names_it(actors: Actors) -> None:
     reason = "the task train2 needs 1 more answer, from offline actors: c; start them, or set "
     reason += "'wait_for_lost: false'"
     wait_until(lambda: reasons(fleet.server) == [reason])
+    run.cancel()
+
+
+@pytest.mark.parametrize("has_broker", [False, pytest.param(True, marks=pytest.mark.system)])
+def test_the_wait_for_a_lost_client_counts_from_its_loss_and_outlasts_further_calls(
+    actors: Actors, has_broker: bool, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("roleml.library.rounds.clients.answers.ASK_AGAIN_S", 0.01)
+    if has_broker:
+        actors.broker = request.getfixturevalue("broker_url")
+    is_training, may_end = threading.Event(), threading.Event()
+
+    def train(*_: Any) -> None:
+        is_training.set()
+        may_end.wait(DEADLINE_S)
+
+    fleet = Fleet(actors, server(wait_for_lost=True), NEVER_S)
+    fleet.join("a", answer=train)
+    run = fleet.begin()
+    assert is_training.wait(DEADLINE_S)
+    training = Deadline(0.5)
+    wait_until(lambda: training.exhausted)
+    since_loss = Deadline()
+    killed = in_thread(fleet.clients["a"].kill)
+
+    def stalled_s() -> float:
+        waits = fleet.server.report()["waits"]
+        return max((each["for_s"] for each in waits if each["lacks_quorum"]), default=0.0)
+
+    wait_until(lambda: stalled_s() > 0.5)
+    assert stalled_s() <= since_loss.waited_s
+    may_end.set()
+    killed.result(DEADLINE_S)
     run.cancel()
 
 

@@ -336,6 +336,7 @@ class TableServer(Role):
     def _available(self) -> list[RoleInstanceID]:
         """Return the clients to ask. Wait while too many are offline, and raise if too many have failed."""
         deadline = Deadline()
+        first_members = self.clients.all()
         while True:
             self.__forget_former_clients()
             arrivals, known, needed = self.clients.arrivals, self.clients.all(), self._needed()
@@ -344,8 +345,11 @@ class TableServer(Role):
             if len(members := known - away - failed) >= needed and not (away and self.__waits_for_all):
                 return sorted(members)
             broken = failed - self._lost
-            removed = self.clients.removals()  # they count as offline, since others may replace them
-            if len(known - broken) + removed < needed:
+            # removed clients count as offline if the run needs them, or has been waiting for them
+            planned = max(len(known), len(first_members))
+            if self.clients.is_depleted(needed):
+                planned = max(planned, needed)
+            if planned - len(broken) < needed:
                 why = f"; {min(broken)} failed: {self._why(min(broken))}" if broken else ""
                 raise RuntimeError(f"{self.id} needs {needed} clients and has {len(known - broken)}{why}")
             if failed - broken and len(known - failed) < needed:

@@ -190,16 +190,23 @@ class BufferedServer(Coordinator):
             if answer is not None:
                 self._add_to_buffer(total, answer, this)
             elif self.turns.is_stalled():
-                if not (0 < total.count < self.least and self.pool.away() & self.pool.all()):
+                if not 0 < total.count < self.least:
                     break
                 # a robust merger needs further clients
+                members = self.pool.all()
+                needed = self.least + len(self.aggregation.empty & members)
+                if not (self.pool.away() & members or self.pool.is_depleted(needed)):
+                    if self.turns._find_idle():  # one has just arrived
+                        continue
+                    break
+                shortage = self.pool.describe_shortage(this.shown, needed, needed)
                 absences = self._round_runner.absences
                 if absences.is_out_of_time():
                     this.lost |= self.pool.away()
+                    this.shortage = shortage
                     total.discard_updates()
                     break
-                need = self.pool.describe_need(this.shown, self.least)
-                with waiting_in_run(f"{need}; start more, as the 'merger' needs them", wait.waited_s):
+                with waiting_in_run(shortage, wait.waited_s):
                     absences.wait(this.shown, arrivals, wait.waited_s)
         if total.count < self.aggregation.fewest_updates(robustly=False):
             total.discard_updates()

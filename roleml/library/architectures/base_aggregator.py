@@ -138,8 +138,8 @@ class BaseAggregator(Role):
         caller's `RoundRunner` adds `key`, `waits` and `retry`, which are for the runner of this role, and
         `kept_models`, the hashes of the models that clients have from the server's test.
         """
-        members = len(self.pool.all()) + self.pool.removals()  # removed ones count as offline
-        self.require(members >= self.at_least, f"{self.id} needs {self.at_least} members")
+        is_possible = len(self.pool.all()) >= self.at_least or self.pool.is_depleted(self.at_least)
+        self.require(is_possible, f"{self.id} needs {self.at_least} members")
         waits = waits and self.wait_for_lost is not False
         with waiting():  # the task of a caller that was restarted may still be running
             self._training.acquire()
@@ -243,7 +243,7 @@ class BaseAggregator(Role):
         try:
             return self.aggregation._collect_with(self._runner, groups, this, options, may_skip=True)[0]
         except TooFewClientsError as error:
-            if not self.pool.away():
+            if not (self.pool.away() or self.pool.is_depleted(self.aggregation.secure_threshold)):
                 raise
             self.logger.warning("round %d continues without this group: %s", this.shown, error)
             this.lost |= self.pool.away()

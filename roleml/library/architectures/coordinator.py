@@ -374,9 +374,9 @@ class Coordinator(BaseCoordinator):
                     warn_once(self.logger, _DEADLINE_DOUBLED)
                 continue
             stall = stall or Deadline()
-            reason = (
-                f"round {this.shown} has too few clients for an update, and {self.pool.describe_presence()}; "
-                "start more, or lower 'at_least'"
+            reason = this.shortage or (
+                f"round {this.shown} got too few answers for an update, and {self.pool.describe_presence()}; "
+                "start more"
             )
             with waiting_in_run(reason, stall.waited_s):
                 self.pool.wait(arrivals, pause_s)
@@ -395,7 +395,7 @@ class Coordinator(BaseCoordinator):
         def reason() -> str:
             return f"{self.pool.describe_need(shown_round, 1)}; start one"
 
-        while self.pool.all() <= self.pool.away() and (self.pool.all() or self.pool.removals()):
+        while self.pool.all() <= self.pool.away() and (self.pool.all() or self.pool.is_depleted(1)):
             absences.require_time_left(shown_round)
             text = "round %d is waiting for clients to return: it needs 1, and %s"
             wait.report(self.logger, text, shown_round, self.pool.describe_presence())
@@ -434,7 +434,7 @@ class Coordinator(BaseCoordinator):
         shortfall = self._round_runner.shortfall
         offline = self.pool.away() & self.pool.all()
         had_enough = not offline or len(this.asked) >= self.aggregation.fewest_updates()
-        if shortfall and had_enough and not this.number:
+        if shortfall and had_enough and not (this.number or this.shortage):
             raise ValueError(
                 f"the first round of {type(self).__name__} merged no update: {shortfall}. Give "
                 "'train_groups' larger groups, or remove the merger"
@@ -449,7 +449,7 @@ class Coordinator(BaseCoordinator):
         """
         if this.answers or this.late_answers:
             return False
-        if this.lost or this.failed:
+        if this.lost or this.failed or this.shortage:
             return True
         if this.asked:
             return bool(this.late)

@@ -22,7 +22,7 @@ class Turns:
     """The open calls of an asynchronous architecture. A turn is one call of a task at one client.
 
     Turns outlast rounds, and are cancelled when the run ends. A turn that exceeds the coordinator's
-    `deadline_s` is cancelled, too. Only `begin_round` looks at all clients.
+    `deadline_s` is cancelled, too. Only `begin_round` and `_find_idle` look at all clients.
 
     Args:
         task: the name of the clients' task.
@@ -70,7 +70,12 @@ class Turns:
         self._failed.clear()
         self._paused.clear()
         self._overdue.clear()
+        self._find_idle()
+
+    def _find_idle(self) -> bool:
+        """Look at all clients, ahead of the member handler. Return True if one can begin a turn."""
         self._idle = sorted(filter(self._can_begin, self._pool.all()))
+        return bool(self._idle)
 
     def idle(self) -> list[RoleInstanceID]:
         """Return all clients that can begin a turn, in the order of their names."""
@@ -125,6 +130,9 @@ class Turns:
                 self._began_s.update(dict.fromkeys(messages, time.monotonic()))
         if not self.busy and self._empty.issuperset(self._pool.online()):
             self._round.lost |= self._pool.away() & self._pool.all()  # so the round is repeated
+            needed = len(self._empty & self._pool.all()) + 1
+            if self._pool.is_depleted(needed):
+                self._round.shortage = self._pool.describe_shortage(self._round.shown, needed, needed)
         limits_s = [each for each in (self._time_left_s(), timeout_s) if each is not None]
         answer = next(self._calls.until(Deadline(min(limits_s, default=None))), None)
         if answer is None:

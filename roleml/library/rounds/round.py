@@ -83,6 +83,8 @@ class Round:
     epochs: dict[RoleInstanceID, float | None] = field(default_factory=dict)
     #: the `trained_samples` of the run up to the end of this round, if they are known
     total_samples: int | None = None
+    #: the numbers and the remedy, if offline or removed clients have left a group too small for an update
+    shortage: str = ""
 
     def trained_samples(self, usual_epochs: float | None) -> int | None:
         """Return the samples times the epochs of all merged updates, or None if a client has told no size.
@@ -123,6 +125,8 @@ class Round:
         """Return who has answered and who has not, and the bytes, as values that can be sent."""
         names = (*_BY_CLIENT, "nbytes", "update_nbytes", "waited_s")
         record = {name: copy.copy(getattr(self, name)) for name in names}
+        if self.shortage:
+            record["shortage"] = self.shortage
         return {**record, "contributions": dict(self.contributions)}
 
     def include(self, record: Mapping[str, Any]) -> None:
@@ -134,6 +138,7 @@ class Round:
                 setattr(self, name, getattr(self, name) + value)
         self.update_counts.update(record.get("contributions", {}))
         self.waited_s = max(self.waited_s, record.get("waited_s", 0.0))
+        self.shortage = self.shortage or record.get("shortage", "")
 
     def copy_outcome(self, client: RoleInstanceID, source: Round) -> None:
         """Copy from another record whether a client has answered, is lost, has failed or has no samples."""

@@ -51,6 +51,7 @@ Selections = Iterator[list[RoleInstanceID]]
 TRAIN = "train2"
 #: A client that takes so many times as long as the fastest one counts as absent for `Absences`.
 _ABSENT_FACTOR = 20
+_GROUP_DEPLETED = "removals have left this group too few clients, so it keeps its model until others join"
 
 
 class Sizes(NamedTuple):
@@ -69,6 +70,7 @@ class SumFactory(Protocol):
     algorithm: Algorithm
     optimizer: ServerOptimizer | None
     sums: SecureSums | None
+    empty: set[RoleInstanceID]
 
     @property
     def replayable(self) -> bool: ...
@@ -110,6 +112,8 @@ class RoundRunner:
         """In an open run, the source of the clients. It draws them in place of a selector."""
         self.shortfall = ""
         """Why the current round has discarded the updates of a group that was too small, or ""."""
+        #: the shortage when the round began. Clients that have arrived since may not have been asked.
+        self._first_shortage = ""
 
     def begin_round(
         self,
@@ -139,6 +143,7 @@ class RoundRunner:
         self._draws = random.Random(f"{self._role.ctx.seed}/{self._role.id}/{number}/{attempt}")
         self._cohort = None
         self.shortfall = ""
+        self._first_shortage = self._describe_shortage(number + 1)
         if self.participation.deadline_s is not None:
             self.deadline = RoundDeadline(self.participation.deadline_s * stretch)
         if self.aggregation.sums is not None:
@@ -260,6 +265,8 @@ class RoundRunner:
             sums += self._train(this, [group], sizes, self._replace_or_give_up, options)
             if not sums[-1].count:
                 this.lost |= self._pool.away()
+                if self._pool.is_depleted(self._fewest_members()):
+                    warn_once(self._role.logger, _GROUP_DEPLETED)
         return sums
 
     def _train(
@@ -287,7 +294,27 @@ class RoundRunner:
         for total in sums.sums:
             this.include(total.round.record())
             this.first_error = this.first_error or total.round.first_error
+        if not any(total.count for total in sums.sums):
+            shortage = self._describe_shortage(this.shown, len(groups))
+            this.shortage = shortage or self._first_shortage
         return sums.sums
+
+    def _describe_shortage(self, shown_round: int, groups: int = 1) -> str:
+        """Return the numbers and the remedy if offline or removed clients leave too few, and otherwise ""."""
+        pool = self._pool
+        if self.rotation is not None or not (pool.away() or pool.removals()):
+            return ""
+        members = pool.all()
+        fewest = self._fewest_updates()
+        needed = max(self._sizes().at_least, self._fewest_members())
+        # with fewer members, it could be that no group has enough clients with samples
+        for_merger = groups * (fewest - 1) + 1 + len(self.aggregation.empty & members)
+        if pool.is_depleted(max(needed, for_merger)):
+            return pool.describe_shortage(shown_round, max(needed, for_merger), for_merger)
+        offline = pool.away() & members
+        if offline and len(members) - len(offline) < needed:
+            return pool.describe_shortage(shown_round, needed, fewest)
+        return ""
 
     def _replace_within_groups(self, sums: GroupedSums, quorum: Quorum) -> Selections:
         """Yield the groups' members that the round still needs, for as long as it asks."""
@@ -380,11 +407,15 @@ class RoundRunner:
     def planned_members(self) -> int:
         """Return the number of members. Removed ones count as offline, as far as a round needs them."""
         members = len(self._pool.all())
+        needed = self._fewest_members()
+        if self.rotation is None and self._pool.is_depleted(needed):
+            return min(needed, members + self._pool.removals())
+        return members
+
+    def _fewest_members(self) -> int:
+        """Return the number of clients that a round needs, however few members there are."""
         at_least = self.participation.at_least
-        needed = max(self._fewest_updates(), at_least if isinstance(at_least, int) else 1)
-        if members >= needed or self.rotation is not None:
-            return members
-        return min(needed, members + self._pool.removals())
+        return max(self._fewest_updates(), at_least if isinstance(at_least, int) else 1)
 
     def _sizes_among(self, called: Collection[RoleInstanceID], this: Round) -> Sizes:
         """Return the size and the quorum of a call of some clients, which may be a part of the cohort.
@@ -502,6 +533,8 @@ class RoundRunner:
         this.include({**total.round.record(), "asked": (), "answers": {}, "contributions": {}, "waited_s": 0})
         if not self.waits:
             this.lost |= pool.away()
+        if not aggregators and pool.is_depleted(1):
+            this.shortage = pool.describe_shortage(this.shown, 1, 1)
         return total
 
     # long waits

@@ -8,6 +8,7 @@ import queue
 import random
 import threading
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ import yaml
 import roleml.essentials as rml
 from roleml.core.actor.actor import mailbox_of
 from roleml.core.role.elements import ElementImplementation
+from roleml.library.architectures.asynchronous import BufferedServer
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.hierarchy import EdgeAggregator, Root
 from roleml.library.data.generic.templates import SimpleDataset
@@ -30,9 +32,10 @@ from roleml.library.initiator.server import ServerInitiator
 from roleml.library.mergers.numpy import ArrayDictAverager
 from roleml.library.rounds.round import Round
 from roleml.messaging.cancellation import current_cancellation
+from roleml.messaging.rabbitmq.redeliveries import Recent
 from roleml.messaging.transport import Presence
-from tests.actors import DEADLINE_S, Actors, Probe, at, wait_until
-from tests.library.federated.test_rounds import Client, Vector, fail
+from tests.actors import DEADLINE_S, Actors, Probe, at, in_thread, wait_until
+from tests.library.federated.test_rounds import Client, Vector, fail, returning
 
 SOON_S = 0.01
 NEVER_S = 1e6
@@ -210,6 +213,45 @@ def test_a_removed_client_registers_again_when_it_reconnects(actors: Actors) -> 
     assert fleet.next_answerers() == ["a"]
 
 
+def refused_on_return(actors: Actors, monkeypatch: pytest.MonkeyPatch) -> Fleet:
+    """Return a fleet whose client "a" was removed, has reconnected, and says that it cannot register."""
+
+    def refuse(*_: Any) -> None:
+        raise OSError("the list of clients is locked")
+
+    fleet = Fleet(actors, server())
+    fleet.join("a")
+    client = fleet.clients["a"]
+    wait_until(lambda: "waits" not in client.report())
+    transport = mailbox_of(client).transport
+    transport.announce(Presence.DISCONNECTED)
+    wait_until(lambda: not fleet.members())
+    monkeypatch.setattr(ServerInitiator, "register_impl", refuse)
+    transport.announce(Presence.READY)
+    wait_until(lambda: "the list of clients is locked" in str(client.report().get("waits")))
+    return fleet
+
+
+def test_a_client_that_fails_to_register_again_says_why_and_retries(
+    actors: Actors, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("roleml.library.initiator.client.RETRY_S", SOON_S)
+    fleet = refused_on_return(actors, monkeypatch)
+    monkeypatch.setattr(ServerInitiator, "register_impl", lambda *_: None)
+    wait_until(lambda: fleet.members() == {"a"})
+    wait_until(lambda: "waits" not in fleet.clients["a"].report())
+
+
+@pytest.mark.parametrize("stops_actor", [False, True])
+def test_the_retries_of_a_registration_do_not_delay_a_stop(
+    actors: Actors, monkeypatch: pytest.MonkeyPatch, stops_actor: bool
+) -> None:
+    monkeypatch.setattr("roleml.library.initiator.client.RETRY_S", NEVER_S)
+    client = refused_on_return(actors, monkeypatch).clients["a"]
+    stop = client.stop if stops_actor else partial(client.stop_role, "registration")
+    in_thread(stop).result(DEADLINE_S)
+
+
 def test_a_removal_cancels_the_tasks_that_the_broker_keeps(actors: Actors, broker_url: str) -> None:
     actors.broker = broker_url
     fleet = Fleet(actors, server(), NEVER_S)
@@ -331,21 +373,114 @@ def test_a_client_that_is_stopping_counts_as_lost_and_not_as_failed(actors: Acto
     assert ([client.actor_name for client in args["answered"]], args["failed"]) == (["a", "b", "d"], {})
 
 
-def test_a_group_of_a_hierarchy_waits_for_new_clients_and_forgets_the_removed_ones(actors: Actors) -> None:
-    fleet = Fleet(actors, Root(rounds=1))
-    fleet.server.add_role("edge", EdgeAggregator(at_least=3, merger="median"))
+def hierarchy(actors: Actors, remove_after_s: float = SOON_S, **options: Any) -> Fleet:
+    """Return a fleet whose clients are the only group of a hierarchy."""
+    fleet = Fleet(actors, Root(rounds=1), remove_after_s)
+    fleet.server.add_role("edge", EdgeAggregator(**options))
     fleet.server.start_role("edge")
     fleet.server.ctx.relationships.add_to_relationship("aggregator", at("server/edge"))
-    fleet.join("a", "b", "visitor")
-    fleet.begin().result(DEADLINE_S)
-    assert fleet.next_answerers() == ["a", "b", "visitor"]
-    fleet.stop("visitor")
+    return fleet
+
+
+def robust_fleet(actors: Actors, architecture: str, remove_after_s: float = SOON_S) -> Fleet:
+    """Return a fleet whose merger needs five updates."""
+    if architecture == "hierarchy":
+        return hierarchy(actors, remove_after_s, merger="krum")
+    if architecture == "async":  # unlike Krum, this merger would take fewer, and trim nothing
+        merger = {"type": "trimmed-mean", "options": {"beta": 0.2}}
+        return Fleet(actors, BufferedServer(rounds=1, merger=merger), remove_after_s)
+    return Fleet(actors, own_architecture(merger="krum"), remove_after_s)
+
+
+def wait_for_reason(fleet: Fleet, run: rml.TaskInvocation, reason: str) -> None:
+    """Wait until the server shows a reason. Fail if the run ends instead."""
+    ended: list[rml.TaskInvocation] = []
+    run.add_done_callback(ended.append)
+    wait_until(lambda: ended or reason in str(fleet.server.report().get("waits")))
+    assert not ended, run.exception()
+
+
+@pytest.mark.parametrize("architecture", ["own", "async", "hierarchy"])
+@pytest.mark.parametrize("is_mid_round", [False, True])
+def test_a_robust_merger_waits_for_the_replacements_of_removed_clients(
+    actors: Actors, architecture: str, is_mid_round: bool
+) -> None:
+    fleet = robust_fleet(actors, architecture, NEVER_S)
+    fleet.join("a", "b", "c", "d", "e")
+    fleet.stop("c", "d", "e")
+    remedy = "start more, since the merger or secure sum needs them"
+    if is_mid_round:
+        run = fleet.begin()
+        wait_for_reason(fleet, run, f"round 1 needs 5 clients, and 2 of 5 are online; {remedy}")
+    fleet.remove("c", "d", "e")
+    if not is_mid_round:
+        run = fleet.begin()
+    wait_for_reason(fleet, run, f"round 1 needs 5 clients, and 2 of 2 are online; {remedy}")
+    fleet.join("x", "y", "z")
+    assert run.result(DEADLINE_S) == {"accuracy": 1.0}
+    assert fleet.next_answerers() == ["a", "b", "x", "y", "z"]
+
+
+@pytest.mark.parametrize("architecture", ["own", "async", "hierarchy"])
+def test_a_client_without_samples_does_not_replace_a_removed_one(actors: Actors, architecture: str) -> None:
+    fleet = robust_fleet(actors, architecture)
+    fleet.join("a", "b", "c", "d", "e")
+    fleet.join("empty", answer=returning({"update": None, "data_size": 0, "metrics": {}}))
+    fleet.stop("e")
+    wait_until(lambda: "e" not in fleet.members())
+    run = fleet.begin()
+    wait_for_reason(fleet, run, "round 1 needs 6 clients, and 5 of 5 are online")
+    fleet.join("f")
+    assert run.result(DEADLINE_S) == {"accuracy": 1.0}
+
+
+def test_turns_wait_if_a_removal_leaves_only_clients_without_samples(actors: Actors) -> None:
+    fleet = Fleet(actors, BufferedServer(rounds=1))
+    fleet.join("a")
+    fleet.join("empty", answer=returning({"update": None, "data_size": 0, "metrics": {}}))
+    fleet.stop("a")
+    wait_until(lambda: fleet.members() == {"empty"})
+    run = fleet.begin()
+    wait_for_reason(fleet, run, "round 1 needs 2 clients, and 1 of 1 is online")
+    fleet.join("b")
+    run.result(DEADLINE_S)
+    assert fleet.next_answerers() == ["b"]
+
+
+@pytest.mark.parametrize("is_hierarchy", [False, True])
+def test_a_secure_sum_waits_for_the_replacements_of_removed_clients(
+    actors: Actors, is_hierarchy: bool
+) -> None:
+    updates = [{"secure-sum": {"threshold": 3}}]
+    if is_hierarchy:
+        fleet = hierarchy(actors, updates=updates, at_least=3)
+    else:
+        fleet = Fleet(actors, own_architecture(updates=updates))
+    fleet.join("a", "b", "c")
+    fleet.stop("c")
     wait_until(lambda: fleet.members() == {"a", "b"})
     run = fleet.begin()
-    wait_until(lambda: run.has_arrived() or "2 of 2 are online" in str(fleet.server.report().get("waits")))
-    fleet.join("c")
+    wait_for_reason(fleet, run, "round 1 needs 3 clients, and 2 of 2 are online")
+    run.cancel()
+
+
+def test_a_group_of_a_hierarchy_waits_for_new_clients_and_forgets_the_removed_ones(
+    actors: Actors, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    warnings: list[str] = []
+    monkeypatch.setattr("roleml.library.rounds.runner.warn_once", lambda _, text: warnings.append(text))
+    fleet = hierarchy(actors, merger="krum")
+    fleet.join("a", "b", "c", "d", "visitor")
+    fleet.begin().result(DEADLINE_S)
+    assert fleet.next_answerers() == ["a", "b", "c", "d", "visitor"]
+    fleet.stop("visitor")
+    wait_until(lambda: "visitor" not in fleet.members())
+    run = fleet.begin()
+    wait_for_reason(fleet, run, "needs 5 clients, and 4 of 4 are online")
+    assert "removals have left this group too few clients" in str(warnings)
+    fleet.join("e")
     run.result(DEADLINE_S)
-    assert fleet.next_answerers() == ["a", "b", "c"]
+    assert fleet.next_answerers() == ["a", "b", "c", "d", "e"]
     assert not visitors_known_to(fleet.server)
 
 
@@ -397,7 +532,10 @@ def pass_through(fleet: Fleet, generations: int) -> Iterator[list[str]]:
 
 
 def reachable_from(root: object) -> list[object]:
-    """Return the containers, strings and RoleML objects that an actor holds, without those of others."""
+    """Return the containers, strings and RoleML objects that an actor holds, without those of others.
+
+    This leaves out the caches of a fixed size, which a transport needs thousands of messages to fill.
+    """
     seen = {id(root): root}
     unvisited = [root]
     while unvisited:
@@ -410,7 +548,8 @@ def reachable_from(root: object) -> list[object]:
                 "roleml.shared.clock",
                 "roleml.messaging.embedded",
             )
-            if id(each) not in seen and (is_data or is_part) and not is_shared:
+            is_bounded = isinstance(each, Recent) or hasattr(type(each), "cache_info")
+            if id(each) not in seen and (is_data or is_part) and not (is_shared or is_bounded):
                 seen[id(each)] = each
                 unvisited.append(each)
                 if isinstance(each, dict):  # the collector omits keys that are strings
@@ -437,7 +576,7 @@ def test_the_server_keeps_nothing_for_removed_clients(actors: Actors, coordinato
 
 
 def test_a_run_that_waits_for_lost_clients_keeps_nothing_for_its_past_waits(actors: Actors) -> None:
-    fleet = Fleet(actors, server(10, at_least=3, wait_for_lost=True))
+    fleet = Fleet(actors, server(10, at_least=3, min_clients=3, wait_for_lost=True))
     run = fleet.begin()
     first, *_ = pass_through(fleet, 4)
     assert not {text for text in visitors_known_to(fleet.server) if text.startswith(tuple(first))}

@@ -6,6 +6,7 @@ import math
 import queue
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import AbstractContextManager
 from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, NamedTuple, TypeAlias
@@ -85,8 +86,7 @@ def called_tasks(role: Role) -> set[str]:
 
 def _is_refused_by_stop(error: Exception | None) -> bool:
     """Return True if a stopping actor has refused a task. A broker that keeps tasks would have stored it."""
-    cause = None if error is None else error.__cause__
-    return cause is not None and remark_of(cause) == STOPPING
+    return error is not None and remark_of(error) == STOPPING
 
 
 class Answers:
@@ -115,6 +115,8 @@ class Answers:
         self._incomplete: set[RoleInstanceID] = set()
         self._arrived: queue.SimpleQueue[tuple[RoleInstanceID, _News, float]]
         self._arrived = queue.SimpleQueue()
+        #: with `waits`, the time for which only offline clients have been missing
+        self._stall: Deadline | None = None
         #: ends `_follow_cancellation`
         self._unfollow: Callable[[], None] | None = None
         self.awaits_returns = True
@@ -170,7 +172,7 @@ class Answers:
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Report that a client is lost, back or has left. Any thread may call this."""
-        if change == "back" or not (self._waits or change == "joined"):
+        if change in ("lost", "back") or not (self._waits or change == "joined"):
             self._enqueue(client, change)
 
     def _enqueue(self, client: RoleInstanceID, news: _News) -> None:
@@ -195,16 +197,12 @@ class Answers:
         `needed` has no effect. Released programs may pass it.
         """
         self._send_whole_messages()
-        last_news_s = time.monotonic() if self._waits else 0.0
         while self._calls:
             if self._incomplete and not deadline.exhausted:  # or else the caller is likely to cancel them
                 self._send_whole_messages()
             wait_s = min([deadline.next_wait_s(), *self._timer_delays_s()])
-            wait = waiting()
-            if self._waits:
-                wait = waiting_in_run(self._describe_absence, time.monotonic() - last_news_s)
             try:
-                with wait:
+                with self._waiting():
                     client, news, at_s = take_within(self._arrived, wait_s)
             except queue.Empty:
                 now = time.monotonic()
@@ -223,8 +221,6 @@ class Answers:
             check_cancelled()  # if the waiting task is cancelled, so are the tasks that it has called
             if news is None:
                 return
-            if not self._lost:  # otherwise, this may only be the next call that has not reached its client
-                last_news_s = at_s
             if isinstance(news, str):
                 yield from self._handle_presence(client, news, at_s)
             elif isinstance(news, BatchCall):
@@ -232,6 +228,14 @@ class Answers:
             else:
                 yield from self._handle_ended_task(client, news, at_s)
             del news  # an answer may be large, and the next one far away
+
+    def _waiting(self) -> AbstractContextManager[object]:
+        """Return the context of a wait for news. It has a reason while only offline clients are missing."""
+        if not (self._waits and self._calls.keys() <= self._known_away()):
+            self._stall = None
+            return waiting()
+        self._stall = self._stall or Deadline()
+        return waiting_in_run(self._describe_absence, self._stall.waited_s)
 
     def _describe_absence(self) -> str:
         """Return the reason for a wait in which only offline clients are missing, and otherwise ""."""
@@ -277,6 +281,8 @@ class Answers:
 
     def _handle_presence(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
         """Apply a change of a client's presence at the time `at_s`. Yield an answer if the client is lost."""
+        if change == "lost" and self._waits:  # it has only woken `until`, whose wait may now have a reason
+            return
         call = self._calls.get(client)
         if call is not None and call.since_s <= at_s:  # otherwise, it concerns an earlier call
             if change == "back":
@@ -361,6 +367,7 @@ class Answers:
         self._calls.clear()
         self._lost.clear()
         self._return_by_s.clear()
+        self._stall = None
         if self._unfollow is not None:
             self._unfollow()
             self._unfollow = None

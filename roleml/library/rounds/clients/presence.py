@@ -73,6 +73,10 @@ class Clients:
             f"round {shown_round} needs {counted(needed, self._relationship)}, and {self.describe_presence()}"
         )
 
+    def describe_shortage(self, shown_round: int, needed: int, fewest_updates: int) -> str:
+        """Return the phrase of `describe_need`, and the remedy of `advise_on_quorum`."""
+        return f"{self.describe_need(shown_round, needed)}; {advise_on_quorum(needed, fewest_updates)}"
+
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Mark a client as online or offline, given the change that a member handler has got."""
         with self._lock:
@@ -99,6 +103,10 @@ class Clients:
                 self._seen_removals += len(self._last_seen - clients)
                 self._last_seen = clients
             return max(self._seen_removals, self._forgotten + len(self._away - clients))
+
+    def is_depleted(self, needed: int) -> bool:
+        """Return True if removals have left fewer members than `needed`, so that a run waits for new ones."""
+        return self.removals() > 0 and len(self.all()) < needed
 
     def has_former_clients(self) -> bool:
         """Return True if clients have left since the last `forget_former_clients`."""
