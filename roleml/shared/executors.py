@@ -346,7 +346,7 @@ class ElasticPool:
             except BaseException:  # even SystemExit: the next job needs this thread
                 logger.exception("a background job failed")
             del job  # its results may be large; do not hold them while idle
-            if _here.worker is None:  # the job has forked, and the child ends with this thread
+            if _here.worker is not worker:  # the job has forked, and the child ends with this thread
                 return
             with self._lock:
                 if self._queued and worker in self._computing and self._has_room(1):

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.conditions import parse_conditions
@@ -231,12 +230,13 @@ class Check:
 
     def note_misspelt_relationships(self) -> None:
         """Add a note for each role class that calls a missing relationship, if a similar one exists."""
-        calls_of_class: Callable[[type[Role]], set[tuple[str, str]]] = cache(own_calls_of)
+        classes = {role.cls for actor in self.actors.values() for role in actor.roles.values()}
+        calls_of_class = {cls: own_calls_of(cls) for cls in classes if cls is not None}
         noted = set()
         for actor in self.actors.values():
             known = [*actor.relationships, *actor.links]
             for role in actor.roles.values():
-                called = set() if role.cls is None else {name for name, _ in calls_of_class(role.cls)}
+                called = set() if role.cls is None else {name for name, _ in calls_of_class[role.cls]}
                 for name in sorted(called.difference(known, actor.roles)):
                     near = similar_relationship(name, known)
                     if near is not None and (role.cls, name) not in noted:

@@ -342,7 +342,8 @@ class RoundRunner:
 
         def replan() -> None:
             at_least = self._sizes().at_least
-            for total in (sums, *sums.sums):
+            sums.round.lower_at_least(at_least)
+            for total in sums.sums:
                 total.round.lower_at_least(at_least)
 
         quorum.replan = replan
