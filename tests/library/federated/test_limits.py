@@ -137,6 +137,7 @@ def beside(parameters: Any, answer: Any = None) -> tuple[Neighbours, Mock]:
         ctx=Mock(group_trainers={}),
         base=SimpleNamespace(parameters=Mock(return_value=[parameters])),
         call=Mock(return_value=answer),
+        _clients=Mock(removals=Mock(return_value=0)),
     )
     neighbours = Neighbours(role)
     neighbours.ask()
