@@ -33,9 +33,10 @@ _TESTER = RoleInstanceID("test", "tester")
 class HostedRole(Generic[R]):
     """A role in a block of `hosted`. Its calls come from the role ``test/tester``, on another actor."""
 
-    def __init__(self, role: R, tester: Role, actors: PrivateActors) -> None:
+    def __init__(self, role: R, role_id: RoleInstanceID, tester: Role, actors: PrivateActors) -> None:
         #: the object itself
         self.role = role
+        self._id = role_id
         self._tester = tester
         self._actors = actors
         self._emitted = Counter[str]()
@@ -43,13 +44,13 @@ class HostedRole(Generic[R]):
 
     def call(self, channel_name: str, args: Args | None = None, payloads: Payloads | None = None) -> Any:
         """Call a service of the role, and return its value. Raises the errors of `Role.call`."""
-        return self._tester.call(self.role.id, channel_name, args, payloads)
+        return self._tester.call(self._id, channel_name, args, payloads)
 
     def call_task(
         self, channel_name: str, args: Args | None = None, payloads: Payloads | None = None
     ) -> TaskInvocation:
         """Start a task of the role, and return its invocation. Raises the errors of `Role.call_task`."""
-        return self._tester.call_task(self.role.id, channel_name, args, payloads)
+        return self._tester.call_task(self._id, channel_name, args, payloads)
 
     def events(
         self, channel_name: str, count: int = 1, *, timeout_s: float | None = TIMEOUT_S
@@ -66,14 +67,14 @@ class HostedRole(Generic[R]):
         channel = to_standardized_name(channel_name)
         if channel not in self._received:
             hint = did_you_mean(channel, self._received)
-            raise ChannelNotFoundError(f"{self.role.id} has no event named {channel_name!r}{hint}")
+            raise ChannelNotFoundError(f"{self._id} has no event named {channel_name!r}{hint}")
         if count < 0:
             raise ValueError(f"count must be at least 0, not {count}")
         received = self._received[channel]
         expected = max(count, self._emitted[channel])
         if not self._actors.wait_until(lambda: len(received) >= expected, timeout_s):
             raise TimeoutError(
-                f"{self.role.id} has emitted {len(received)} of {expected} events on {channel_name!r} "
+                f"{self._id} has emitted {len(received)} of {expected} events on {channel_name!r} "
                 f"within {timeout_s:g} s"
             )
         return list(received)
@@ -89,18 +90,18 @@ class HostedRole(Generic[R]):
         if not isinstance(role, Runnable):
             raise TypeError(f"{type(self.role).__qualname__} has no run(), since it is not Runnable")
         ended_runs = self._actors.ended_runs
-        if not self._actors.wait_until(lambda: self.role.id in ended_runs, timeout_s):
-            raise TimeoutError(f"run() of {self.role.id} has not returned within {timeout_s:g} s")
+        if not self._actors.wait_until(lambda: self._id in ended_runs, timeout_s):
+            raise TimeoutError(f"run() of {self._id} has not returned within {timeout_s:g} s")
         self._actors.raise_failures()
 
     def _record_events(self, host: Actor) -> None:
         """Subscribe to all events of the role, before its start."""
         host.when_emitted(self._count_event)
         for channel in self._received:
-            self._tester.subscribe(self.role.id, channel, partial(self._receive, channel), one_at_a_time=True)
+            self._tester.subscribe(self._id, channel, partial(self._receive, channel), one_at_a_time=True)
 
     def _count_event(self, role_name: str, channel: str, _: Message) -> None:
-        if role_name == self.role.name:
+        if role_name == self._id.instance_name:
             with self._actors.changed:
                 self._emitted[channel] += 1
 
@@ -150,8 +151,10 @@ def hosted(
         ]
         host = actors.add(role_id, role, relationships)
         for element_name, value in (elements or {}).items():
-            host.implement_element(role.name, element_name, _implementation(role, element_name, value))
-        handle = HostedRole(role, tester, actors)
+            host.implement_element(
+                role_id.instance_name, element_name, _implementation(role, element_name, value)
+            )
+        handle = HostedRole(role, role_id, tester, actors)
         handle._record_events(host)
         for actor in member_actors:
             actor.wait_for_members(TIMEOUT_S)
@@ -164,8 +167,7 @@ def hosted(
         for text, _ in actors.stop(breaks_off=True):
             add_note(error, text)
         raise
-    actors.raise_first(actors.stop(breaks_off=not has_finished))
-    actors.require_ended()
+    actors.end(breaks_off=not has_finished)
 
 
 def _require_role(value: object, what: str) -> None:

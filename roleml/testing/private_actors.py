@@ -12,7 +12,7 @@ from functools import partial
 
 from roleml.core.actor.actor import Actor, await_handlers, await_member_handlers, failures_of, mailbox_of
 from roleml.core.actor.error_translation import is_cancellation, is_unreachable
-from roleml.core.actor.failures import HandlerFailure, unnoticed_failures
+from roleml.core.actor.failures import FailureReport, HandlerFailure, unnoticed_failures
 from roleml.core.actor.runnables import GRACE_S, has_own_stop
 from roleml.core.context import ActorProfile, Contacts, Context, Relationships, RoleInstanceID
 from roleml.core.executions import STOP_TIMEOUT_S
@@ -52,6 +52,7 @@ class PrivateActors:
         context = _new_context(role_id.actor_name, relationships)
         actor = self._actors[role_id] = Actor(context, broker=self._broker, log_remote=False)
         failures_of(actor).keeps_errors = True
+        failures_of(actor).counts_cancelled_tasks = True  # `stop` cancels the slow ones
         actor.when_returned(partial(self._record_end_of_run, role_id))
         actor.add_role(role_id.instance_name, role)
         self._controls[role_id] = actor.role_status_manager.ctrls[role_id.instance_name]
@@ -122,20 +123,26 @@ class PrivateActors:
                     task.wait(deadline.next_wait_s())
                 await_handlers(actor, deadline)
 
-    def stop(self, *, breaks_off: bool) -> list[tuple[str, BaseException]]:
+    def stop(self, *, breaks_off: bool, overtime_s: float = 0.0) -> list[tuple[str, BaseException]]:
         """Stop all actors, the last one first. Return the text and the error of each unread failure.
 
-        With `breaks_off`, unfinished tasks are cancelled first, and handlers get little time.
+        With `breaks_off`, unfinished tasks are cancelled first, and handlers get little time. Work that
+        outlasts the stop has `overtime_s` to end or fail.
         """
         with self.changed:
             ended_before = set(self.ended_runs)
         before_stop = [failures_of(actor).report() for actor in self._actors.values()]
+        cancelled = []
         with ExitStack() as steps:
             for actor in self._actors.values():
                 steps.callback(actor.stop, _BRIEF_S if breaks_off else STOP_TIMEOUT_S)
                 for task in _unanswered_tasks(actor) if breaks_off else ():
-                    mailbox_of(actor).cancel(task)
+                    was_unanswered = mailbox_of(actor).cancel(task)
+                    if was_unanswered:
+                        cancelled.append(task.id)
+        self._await_end(Deadline(overtime_s))
         at_end = [failures_of(actor).report() for actor in self._actors.values()]
+        at_end.append(FailureReport(unanswered_tasks=cancelled))
         with self.changed:
             runs = {
                 role_id: error
@@ -143,19 +150,24 @@ class PrivateActors:
                 if error is not None and (role_id in ended_before or not _may_be_caused_by_stop(error))
             }
         for actor in self._actors.values():
-            actor.kill()  # cancels the tasks that have outlasted the stop
+            actor.kill()
         return self._new(self._errors(runs, unnoticed_failures(at_end, before_stop)))
 
-    def require_ended(self) -> None:
-        """Raise TimeoutError if a handler or ``run()`` outlasts `stop`, which has cancelled all tasks."""
-        deadline = Deadline(GRACE_S)
-        while stuck := self._still_running():
-            if deadline.exhausted:
-                raise TimeoutError(
-                    f"still running {GRACE_S:g} s after the stop: {', '.join(stuck)}; look for a deadlock, "
-                    "or end a loop with rml.check_cancelled() in a task, and with stop() in run()"
-                )
+    def _await_end(self, deadline: Deadline) -> None:
+        """Cancel the tasks that have outlasted the stop, and wait until nothing runs."""
+        for actor in self._actors.values():
+            mailbox_of(actor).server.abandon()
+        while self._still_running() and not deadline.exhausted:
             time.sleep(_CHECK_S)
+
+    def end(self, *, breaks_off: bool) -> None:
+        """Stop all actors. Raise the first unread failure, or TimeoutError if anything keeps running."""
+        self.raise_first(self.stop(breaks_off=breaks_off, overtime_s=GRACE_S))
+        if stuck := self._still_running():
+            raise TimeoutError(
+                f"still running {GRACE_S:g} s after the stop: {', '.join(stuck)}; look for a deadlock, "
+                "or end a loop with rml.check_cancelled() in a task, and with stop() in run()"
+            )
 
     def _still_running(self) -> list[str]:
         with self.changed:

@@ -15,6 +15,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.role.channels import attribute
+from roleml.shared.deadline import Deadline
 from roleml.testing import hosted, private_actors
 from tests.actors import DEADLINE_S, wait_until
 
@@ -211,6 +212,55 @@ def test_a_task_may_end_after_the_stop(monkeypatch):
     stopped = threading.Event()
     with hosted(Poller(lambda _: stopped.wait())) as poller:
         poller.call_task("poll")
+
+
+@pytest.mark.parametrize("kind", ["task", "event handler"])
+def test_work_that_fails_after_the_stop_fails_the_block(monkeypatch, kind):
+    class Late(rml.Role):
+        rung = rml.Event()
+
+        @rml.Task(expand=True)
+        def work(self, caller):
+            has_begun.set()
+            has_stopped.wait(DEADLINE_S)
+            raise ValueError("late")
+
+        @rml.EventHandler("peer", "rung", expand=True)
+        def on_rung(self, source):
+            self.work(source)
+
+    def await_end(actors, _):
+        has_stopped.set()
+        original(actors, Deadline(DEADLINE_S))
+
+    has_begun, has_stopped, peer = threading.Event(), threading.Event(), Late()
+    original = private_actors.PrivateActors._await_end
+    monkeypatch.setattr(private_actors.PrivateActors, "_await_end", await_end)
+    monkeypatch.setattr(private_actors, "GRACE_S", 0.1)
+    monkeypatch.setattr(private_actors, "_BRIEF_S", 0.1)
+
+    def leave_unfinished():
+        with hosted(Late(), members={"peer": [peer]}) as late:
+            if kind == "task":
+                late.call_task("work")
+            else:
+                peer.rung.emit()
+            assert has_begun.wait(DEADLINE_S)
+
+    with pytest.raises(rml.HandlerError if kind == "task" else ValueError, match="late"):
+        leave_unfinished()
+
+
+def test_a_role_that_hides_its_id_can_be_hosted():
+    class Register(rml.Role):
+        base = rml.Element(dict)
+
+        @rml.Service(expand=True)
+        def id(self, caller):
+            return 7
+
+    with hosted(Register(), elements={"base": {}}) as register:
+        assert register.call("id") == 7
 
 
 @pytest.mark.parametrize("stuck", ["a handler", "run()"])

@@ -62,6 +62,8 @@ class Failures:
         self.unread: dict[Pending, None] = {}
         #: True to keep the exceptions too. Their tracebacks may hold whole models in memory.
         self.keeps_errors = False
+        #: True to remember the errors of cancelled tasks too, if somebody but their callers cancels them.
+        self.counts_cancelled_tasks = False
 
     def add(self, handler: str, occasion: str, error: BaseException) -> None:
         """Record the error of an event handler or the like. `occasion` continues "failed on"."""

@@ -343,7 +343,9 @@ class IncomingCalls:
             except BaseException as error:
                 if is_kept and isinstance(error, RoleInteractionError | KeyboardInterrupt):
                     self._withhold_failure_of_stop(request, error, children)
-                if request.cancellation is not None and not request.cancellation.cancelled:
+                if request.cancellation is not None and (
+                    self._failures.counts_cancelled_tasks or not request.cancellation.cancelled
+                ):
                     task = f"{'/'.join(request.target)}.{request.channel}"
                     self._failures.add_failed_task(request.id, task, str(source), error)
                 raise
