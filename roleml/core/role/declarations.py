@@ -87,6 +87,13 @@ class Declarations:
         """Return the options of a handler. One that a program has added to a registry has the defaults."""
         return self._handlers.get(attribute, _UNDECLARED)
 
+    def has_lost_expansion(self, attribute: str) -> bool:
+        """Return True if a handler was declared as expanded, but its override gets the two dicts."""
+        declared, *overrides = self.methods[attribute]
+        if not (overrides and hasattr(declared, EXPANDS)) or hasattr(overrides[-1], EXPANDS):
+            return False
+        return not any(overrides[-1] is each for each in self._expansions)
+
     def _read(self, owner: type, attribute: str, value: Any) -> None:
         mark = getattr(value, MARK, None) if callable(value) else None
         if isinstance(mark, HandlerProperties | EventHandlerProperties | MemberHandlerProperties):

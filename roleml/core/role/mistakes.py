@@ -26,7 +26,7 @@ from roleml.core.role.channels import (
     reject_deferred,
 )
 from roleml.core.role.declarations import REGISTRIES, Declarations, declarations_of
-from roleml.core.role.overrides import as_written
+from roleml.core.role.overrides import as_written, misleading_parameters
 from roleml.shared.interfaces import Runnable
 
 logger = logging.getLogger("roleml.actor")
@@ -143,6 +143,12 @@ def _find_mistakes(cls: type) -> Iterator[str]:
                     f"{owner.__qualname__}.{attribute} has several decorators, but only the top one counts, "
                     f"and that for {_describe_mark(mark)} is ignored; write one method for each decorator"
                 )
+        if table.has_lost_expansion(attribute) and (names := misleading_parameters(methods[-1], methods[0])):
+            yield (
+                f"{cls.__qualname__}.{attribute} is not expanded like its parent, so {names[0]!r} gets a "
+                "whole dict; repeat the parent's decorator on an ordinary method, or name the parameters "
+                "'args' and 'payloads'"
+            )
         if _is_channel(table, attribute) and inspect.isgeneratorfunction(inspect.unwrap(methods[-1])):
             yield (
                 f"{cls.__qualname__}.{attribute} is a generator, which cannot be sent to another actor, and "

@@ -65,6 +65,24 @@ def _only_adds_parameters(own: Mapping[str, inspect.Parameter], inherited: Set[s
     return keeps_all and len(kept) > len(new_required)
 
 
+def misleading_parameters(override: Any, parent: Method) -> list[str]:
+    """Return the parameters in which an override gets the two dicts, although they seem to be for entries.
+
+    Such a parameter has a name of the expanded `parent`, or a default that cannot stand for a dict.
+    """
+    function = getattr(override, "__func__", override)
+    if not isinstance(function, FunctionType):
+        return []
+    first = 1 if isinstance(override, staticmethod) else 2
+    inherited = _parameters(signature_of(parent)).keys() - {"args", "payloads"}
+    return [
+        each.name
+        for each in list(signature_of(function).parameters.values())[first : first + 2]
+        if each.kind is each.POSITIONAL_OR_KEYWORD
+        and (each.name in inherited or isinstance(each.default, str | int | float))
+    ]
+
+
 def _fixed_signature(method: Any, parents: Sequence[Method]) -> inspect.Signature | None:
     """Return the signature behind a method's decorators, or None if the method itself takes `*args`.
 

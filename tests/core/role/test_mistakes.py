@@ -79,6 +79,29 @@ def test_each_kind_of_lower_decorator_is_named() -> None:
     assert "other-news" not in text
 
 
+@pytest.mark.parametrize(
+    ("override", "misleading"),
+    [
+        (lambda self, caller, lr, clip=9: None, "lr"),
+        (lambda self, caller, verbose=False, short=False: None, "verbose"),
+        (lambda self, caller, lr, *others, **options: None, "lr"),
+        (staticmethod(lambda caller, lr, steps=2: None), "lr"),
+        (classmethod(lambda cls, caller, lr, steps=2: None), "lr"),
+        (lambda self, caller, lr, steps=2, clip=9: None, None),
+        (lambda self, caller, message, blobs=None: None, None),
+        (lambda self, caller, *dicts: None, None),
+    ],
+)
+def test_an_override_that_seems_to_get_the_dicts_by_mistake_gets_a_warning(override, misleading) -> None:
+    class Parent(Role):
+        @Service(expand=True)
+        def train(self, caller, lr, steps=2): ...
+
+    found = warnings_about(type("Child", (Parent,), {"train": override}))
+    expected = [f"Child.train is not expanded like its parent, so {misleading!r} gets a whole dict"]
+    assert [text.partition(";")[0] for text in found] == (expected if misleading else [])
+
+
 def test_a_method_that_is_made_from_a_handler_has_lost_nothing() -> None:
     class Parent(Role):
         @Service(expand=True)
