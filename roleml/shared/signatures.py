@@ -39,6 +39,12 @@ def annotations_of(cls: type) -> dict[str, Any]:
         raise
 
 
+def functions_of(cls: Any) -> dict[str, Callable[..., Any]]:
+    """Return the functions of a class, with inherited ones. `inspect.getmembers` would read annotations."""
+    members = {name: getattr(cls, name, None) for name in dir(cls) if name != "__annotations__"}
+    return {name: member for name, member in members.items() if inspect.isfunction(member)}
+
+
 def evaluate_annotation(annotation: Any, names: dict[str, Any]) -> Any:
     """Return the type that one annotation stands for, with any `Annotated` metadata.
 

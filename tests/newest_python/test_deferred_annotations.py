@@ -198,6 +198,19 @@ def test_train_takes_such_functions_and_classes(tmp_path: Path, model, data, opt
     assert list(result.predict(np.array([[3.0, 0.0], [-3.0, 0.0]]))) == [1, 0]
 
 
+def test_a_misspelt_step_of_a_dataclass_is_found(tmp_path: Path) -> None:
+    @dataclass
+    class Misspelt(federated.Algorithm):
+        layers: Sequence[str] = ()
+
+        def next_modle(self, before, merged, answers, num_clients): ...
+
+    federated.train(
+        "mlp", samples_of(0), algorithm=Misspelt, clients=2, rounds=1, quiet=True, output=tmp_path / "run"
+    )
+    assert "did you mean 'next_model'?" in (tmp_path / "run/logs.jsonl").read_text(encoding="utf-8")
+
+
 @pytest.mark.parametrize(
     "send", [Codec(allow_pickle=True).encode, lambda value: pickle.dumps(as_named(value)), Copies().pack]
 )

@@ -5,14 +5,13 @@ They are optional. A proxy only wraps `Role.call` and `Role.call_task`.
 
 from __future__ import annotations
 
-import inspect
 import typing
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, Final, Protocol, TypeVar
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Args, Payloads, TaskInvocation
-from roleml.shared.signatures import signature_of
+from roleml.shared.signatures import functions_of, signature_of
 from roleml.shared.suggestions import did_you_mean
 
 T = TypeVar("T")
@@ -46,7 +45,7 @@ class Proxy:
 
     def __init__(self, role: _Caller, interface: Callable[..., Any], target: str | RoleInstanceID) -> None:
         self._name = f"{getattr(interface, '__qualname__', interface)} at {target}"
-        methods = inspect.getmembers(interface, inspect.isfunction)
+        methods = functions_of(interface).items()
         self._calls: Mapping[str, Callable[..., Any]] = {
             name: _call(role, target, name, method) for name, method in methods if not name.startswith("_")
         }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import logging
 from collections import deque
 from collections.abc import Collection, Mapping
@@ -18,6 +17,7 @@ from roleml.library.algorithms.fedprox import FedProx
 from roleml.library.algorithms.scaffold import Scaffold
 from roleml.library.declarations import declared, names_in
 from roleml.shared.importing import as_definition, load
+from roleml.shared.signatures import functions_of
 from roleml.shared.suggestions import nearest
 from roleml.shared.units import some_of
 
@@ -228,7 +228,7 @@ def _warn_of_misspelt_methods(cls: type[Algorithm]) -> None:
     added = {name for name in set(dir(cls)) - set(dir(Algorithm)) if name[0] != "_"}
     if not added:  # the search takes long, and each client makes its own algorithm
         return
-    methods = dict(inspect.getmembers(cls, inspect.isfunction))
+    methods = functions_of(cls)
     steps = [name for name in methods if name[0] != "_" and name not in added and _inherits(cls, name)]
     used = {name for each in methods.values() for name in names_in(each.__code__)}
     for name in methods:
