@@ -22,6 +22,7 @@ from roleml.library.scoring.series_terms import (
     flagged_shares,
     seasonal_scores,
     seasonal_terms,
+    with_rounded_auc,
 )
 from roleml.library.trainers.local_testing import LocalTester
 from roleml.runs.compare.recorded_run import read_run
@@ -167,6 +168,8 @@ def test_flags_are_counted_in_the_secure_sum(sites_with: Any, min_count: int) ->
         if min_count > 1:
             expected = round(expected, 2 if sum(map(len, counted)) >= 100 + min_count else 1)
         assert share == pytest.approx(expected)
+    auc = night.run.returned["clients.test_auc"]
+    assert min_count == 1 or auc == round(auc, 5)
     assert bool(left_out) == (min_count > 1) == (CaveatKind.FLAGS_MAY_BE_MISSING in kinds_of(night))
     assert CaveatKind.MANY_FALSE_ALARMS in kinds_of(night)
     assert f"{night.run.returned['clients.test_flagged.normal']:.0%} of the normal test" in summary_of(night)
@@ -268,6 +271,23 @@ def test_a_share_at_a_hub_fits_each_number_of_a_few_further_samples(
             digits = len(str(share)) - len("0.")
             nearest = round(share * other)
             assert round(nearest / other, digits) == share
+
+
+@pytest.mark.parametrize(("normal", "marked"), [(151, 6), (20, 5), (1000, 50)])
+def test_an_auc_at_a_hub_fits_each_number_of_a_few_further_samples(
+    impose: Any, normal: int, marked: int
+) -> None:
+    total = {"flags.nominal": np.array([0.99, 0.01]), "tally.pairs": np.diag([normal, marked])}
+    exact = {"auc": 1 - 37 / (2 * normal * marked)}
+    assert with_rounded_auc(exact, total) == exact
+    impose(is_hub=True, least_total=5)
+    assert with_rounded_auc(exact, {"tally.pairs": total["tally.pairs"]}) == exact  # a classifier's
+    shown = with_rounded_auc(exact, total)["auc"]
+    assert shown == pytest.approx(exact["auc"], abs=3 / (normal * marked))
+    digits = len(str(shown)) - len("0.")
+    for other in range(normal, normal + 5):
+        halves = 2 * other * marked
+        assert shown in {round(each / halves, digits) for each in range(halves)}
 
 
 @pytest.mark.parametrize("sums", [np.ones(3), np.ones((2, 1)), -np.ones((3, 1)), np.full((3, 1), np.nan), []])

@@ -116,6 +116,19 @@ def _rounded_share(counts: Array, least: int) -> float:
     return round(share, max(digits, first_digit))
 
 
+def with_rounded_auc(scores: dict[str, Any], total: Mapping[str, Array]) -> dict[str, Any]:
+    """Return the scores of a sum. At a hub with `min_count`, an anomaly detector's AUC is rounded.
+
+    An exact AUC is a fraction of all pairs of a marked and a normal sample. Like a share, it would tell the
+    size of these groups. It gets so few digits that its last one stands for at least half a pair.
+    """
+    is_detector = FLAGS_TERM + NOMINAL in total
+    if floors().least_total == 1 or not is_detector or math.isnan(scores.get("auc", math.nan)):
+        return scores
+    normal, marked = total["tally.pairs"].sum(axis=1)
+    return scores | {"auc": round(scores["auc"], int(math.log10(2 * normal * marked)))}
+
+
 def has_small_count(counts: Array, least: int) -> bool:
     """Return True if any count is more than none, but fewer than `least`."""
     return bool(((counts > 0) & (counts < least)).any())

@@ -42,7 +42,12 @@ from roleml.library.rounds.sums.secure_sums import SecureSums, checked_receipt
 from roleml.library.scoring.by_client import ScoresByClient
 from roleml.library.scoring.paired import checked_terms, paired_scores
 from roleml.library.scoring.partial_sums import guarded_scores
-from roleml.library.scoring.series_terms import checked_seasonal_terms, flagged_shares, seasonal_scores
+from roleml.library.scoring.series_terms import (
+    checked_seasonal_terms,
+    flagged_shares,
+    seasonal_scores,
+    with_rounded_auc,
+)
 from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import PIXELS, Tally, check_scores
 from roleml.library.scoring.uncertainty import interval_of_accuracy, intervals_of
@@ -209,7 +214,7 @@ class Measuring:
     ) -> dict[str, Any]:
         """Return the metrics and scores in the secure sum of some clients' tests: see `guarded_scores`."""
         values = Tally(self.scores).add_terms(total).explained_scores()
-        values |= seasonal_scores([total]) | flagged_shares(total)
+        values = with_rounded_auc(values, total) | seasonal_scores([total]) | flagged_shares(total)
         values = guarded_scores(values, part, clients, is_complete=is_complete)
         for name, (mean, count) in means_of(total).items():
             values = {name: mean, f"{name}.count": count, **values}
