@@ -84,7 +84,7 @@ class Floors:
         if windows < self.least_rows:
             raise ValueError(
                 f"its rule 'min_count' needs {self.least_rows} training windows that do not overlap; lower "
-                "'window' or 'horizon', raise 'latest', or choose a smaller share for 'test'"
+                "'window', 'horizon' or 'stride', raise any 'latest', or choose a smaller share for 'test'"
             )
 
     def require_client_rows(self, rows: int) -> None:

@@ -134,6 +134,8 @@ class SeriesData(Data):
 
     def _assigned_indices(self, part: str, client: int | str | None) -> Array:
         indices = super()._assigned_indices(part, client)
+        if part == "train" and self.options.window and floors().least_rows > 1:
+            floors().require_disjoint_windows(len(indices))  # the rule for rows would give the wrong advice
         invented = self.source.has_invented_target if isinstance(self.source, WindowSource) else None
         if part == "all" and invented is not None:  # an evaluation tests these samples
             return np.asarray(indices[~invented[indices]])

@@ -397,7 +397,7 @@ def test_training_needs_min_count_windows_that_do_not_overlap(impose: Impose, se
     impose(min_count=disjoint, least_rows=disjoint)
     assert len(read(table, **options).arrays()[0]) == len(x)
     impose(min_count=disjoint + 1, least_rows=disjoint + 1)
-    with pytest.raises(ValueError, match=f"needs {disjoint + 1} (training windows that do not overlap|rows)"):
+    with pytest.raises(ValueError, match=f"needs {disjoint + 1} training windows that do not overlap"):
         read(table, **options).batches()
 
 
