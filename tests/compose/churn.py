@@ -100,13 +100,10 @@ class Demo(contextlib.ExitStack):
     def log(self, service: str) -> str:
         return docker("logs", self.compose("ps", "--all", "--quiet", service).strip())
 
-    def status(self, *options: str) -> tuple[int, str]:
-        """Run `roleml status` in the server's container, and return its exit code and output."""
+    def status(self, *options: str) -> subprocess.CompletedProcess[str]:
+        """Run `roleml status` in the server's container."""
         command = ["docker", "exec", *self.containers("server"), "roleml", "status", *options]
-        done = subprocess.run(
-            command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
-        )
-        return done.returncode, done.stdout
+        return subprocess.run(command, capture_output=True, text=True, check=False)
 
     def management(self) -> ManagementAPI:
         address = self.compose("port", "broker", "15672").strip()
@@ -128,8 +125,8 @@ class Demo(contextlib.ExitStack):
         before = len(self.cohort_sizes())
         self.wait_until(f"rounds with {clients}", lambda: self.cohort_sizes()[before:].count(clients) >= 2)
 
-    def wait_for_strict_status(self, code: int) -> None:
-        self.wait_until(f"status --strict exits with {code}", lambda: self.status("--strict")[0] == code)
+    def wait_for_strict_status(self) -> None:
+        self.wait_until("status --strict passes", lambda: self.status("--strict").returncode == 0)
 
     def wait_for_health(self, container: str, health: str) -> None:
         command = ("inspect", "--format", "{{.State.Health.Status}}", container)
@@ -159,11 +156,11 @@ def come_and_go(demo: Demo) -> Iterator[str]:
         assert set(before).isdisjoint(demo.containers("client"))
         demo.wait_for_rounds_with(3)
         yield f"replaced all clients ({number} of 3)"
-    demo.wait_for_strict_status(0)
+    demo.wait_for_strict_status()
     yield "status --strict finds nothing"
 
     frozen = demo.containers("client")[0]
-    pid = json.loads(demo.status("--json")[1])[f"client-{frozen}"]["report"]["pid"]
+    pid = json.loads(demo.status("--json").stdout)[f"client-{frozen}"]["report"]["pid"]
     for signal, health in (("STOP", "unhealthy"), ("CONT", "healthy")):
         docker("exec", frozen, "sh", "-c", f"kill -{signal} {pid}")
         demo.wait_for_health(frozen, health)
@@ -172,15 +169,15 @@ def come_and_go(demo: Demo) -> Iterator[str]:
 
     demo.scale(2)
     cause = re.compile(r"round \d+ needs 3 clients, and 2 of \d+ are online.*")
-    demo.wait_until("status names the cause", lambda: cause.search(demo.status()[1]))
-    yield f"with two clients, status says: {cause.findall(demo.status()[1])[0]}"
-    demo.wait_for_strict_status(1)
-    assert cause.search(demo.status("--strict")[1].partition("--strict fails")[2])
+    demo.wait_until("status names the cause", lambda: cause.search(demo.status().stdout))
+    yield f"with two clients, status says: {cause.findall(demo.status().stdout)[0]}"
+    demo.wait_until("--strict names the cause", lambda: cause.search(demo.status("--strict").stderr))
+    assert demo.status("--strict").returncode == 1
     yield "status --strict fails for that cause"
 
     demo.scale(3)
     demo.wait_for_rounds_with(3)
-    demo.wait_for_strict_status(0)
+    demo.wait_for_strict_status()
     yield "the run continues with a third client"
 
     demo.speed_up()
