@@ -45,13 +45,19 @@ class Demo(contextlib.ExitStack):
         self.folder = folder
         self._files = folder / "examples/compose"
         self._password = secrets.token_hex(16)
+        #: the names of all clients so far. Some versions of Compose also replace clients when they scale.
+        self.clients: set[str] = set()
 
     def start(self) -> None:
         """Build the image, and start all services."""
         docker("build", "--tag", IMAGE, str(ROOT))
         self._copy_files()
         self.callback(self.compose, "down", "--volumes", "--timeout", "5")
-        self.compose("up", "--detach")
+        self._up()
+
+    def _up(self, *options: str) -> None:
+        self.compose("up", "--detach", *options)
+        self.clients.update(f"client-{each}" for each in self.containers("client"))
 
     def _copy_files(self) -> None:
         self.folder.chmod(0o755)
@@ -88,7 +94,7 @@ class Demo(contextlib.ExitStack):
         return docker("compose", "--file", str(self.folder / "compose.yaml"), *words)
 
     def scale(self, clients: int, *options: str) -> None:
-        self.compose("up", "--detach", "--no-deps", "--scale", f"client={clients}", *options, "client")
+        self._up("--no-deps", "--scale", f"client={clients}", *options, "client")
 
     def speed_up(self) -> None:
         (self._files / "slow").unlink()
@@ -185,7 +191,7 @@ def come_and_go(demo: Demo) -> Iterator[str]:
     summary = json.loads((demo.folder / "results/summary.json").read_text(encoding="utf-8"))
     assert summary["rounds"] == len(demo.cohort_sizes()) == ROUNDS, summary
     assert summary["accuracy"] >= USUAL_ACCURACY, summary
-    assert len(summary["clients"]) == 10 + 3 * 3 + 1, summary
+    assert set(summary["clients"]) == demo.clients, summary
     yield f"accuracy {summary['accuracy']:.4f} after {ROUNDS} rounds with {len(summary['clients'])} clients"
 
 
