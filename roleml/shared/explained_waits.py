@@ -21,6 +21,8 @@ class ExplainedWait:
         self.lacks_quorum = lacks_quorum
         self.since_s = time.monotonic() - waited_s
         self.thread = threading.get_ident()
+        #: by the clock of handlers, and without `waited_s`
+        self.began_s = time.perf_counter()
         #: the context variables of the waiting code, which tell its actor
         self.variables = contextvars.copy_context()
 

@@ -132,6 +132,49 @@ def test_a_wait_in_run_names_its_role_and_one_in_another_thread_only_its_actor(a
     assert set(lines[1:]) == {"  judge/counter has waited 5 s: in run", "  judge has waited 5 s: in a thread"}
 
 
+class Quick(rml.Role, rml.Runnable):
+    def run(self) -> None: ...
+
+
+def test_a_wait_is_not_shown_under_an_ended_run_whose_thread_id_was_reused(
+    actors: Actors, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    waiter = RunningWaiter("the votes are missing")
+    actor = actors.start("judge", {"quick": Quick(), "waiter": waiter})
+    (_, ended), (_, waits) = actor._parts.runnables.threads.values()
+    ended.join(DEADLINE_S)
+    assert waiter.entered.wait(DEADLINE_S)
+    monkeypatch.setattr(ended, "_ident", waits.ident)
+    assert reasons(actor, "waiter") == ["the votes are missing"]
+
+
+@pytest.mark.parametrize("is_in_run", [False, True])
+def test_a_wait_is_not_shown_under_a_later_handler_of_its_thread(actors: Actors, is_in_run: bool) -> None:
+    class Inner(Waiter):
+        @rml.Service(expand=True)
+        def block(self, _: rml.RoleInstanceID) -> None:
+            self.wait()
+
+    class Outer(rml.Role, rml.Runnable):
+        def run(self) -> None:
+            if is_in_run:
+                self.poll(self.id)
+
+        @rml.Task(expand=True)
+        def poll(self, _: rml.RoleInstanceID) -> None:
+            with rml.waiting("polling"):
+                self.call("inner", "block")
+
+    inner, probe = Inner(None), Probe()
+    actor = actors.start("judge", {"inner": inner, "outer": Outer(), "probe": probe})
+    if not is_in_run:
+        probe.call_task("outer", "poll")
+    assert inner.entered.wait(DEADLINE_S)
+    shown = reasons(actor, "outer")
+    inner.free.set()
+    assert shown == ["polling"]
+
+
 def test_a_function_gives_the_current_reason_and_cannot_break_the_report(wait: Wait) -> None:
     texts = ["1 vote", "2 votes", "", "x" * 9000]
     actor, _ = wait(lambda: texts.pop(0))

@@ -31,7 +31,8 @@ def describe_waits(ctx: Context, stats: HandlerStats, runnables: Runnables) -> l
             continue
         reason = _reason_of(wait)
         if reason:
-            role, channel = stats.handler_in(wait.thread) or (runnables.role_in(wait.thread), "")
+            handler = stats.handler_in(wait.thread, wait.began_s)
+            role, channel = handler or (runnables.role_in(wait.thread), "")
             by_thread[wait.thread] = {
                 "role": role,
                 "channel": channel,

@@ -96,9 +96,12 @@ class HandlerStats:
         now_s = time.perf_counter()
         return {each.channel: now_s - each.began_s for each in newest_first if each.role == role}
 
-    def handler_in(self, thread: int) -> tuple[str, str] | None:
-        """Return the role and channel of the innermost handler that runs in a thread, if there is one."""
-        nested = [each for each in self._running.copy() if each.thread == thread]
+    def handler_in(self, thread: int, at_s: float) -> tuple[str, str] | None:
+        """Return the role and channel of a thread's innermost handler that has run since `at_s`, if any.
+
+        `at_s` is a value of `time.perf_counter`.
+        """
+        nested = [each for each in self._running.copy() if each.thread == thread and each.began_s <= at_s]
         if not nested:
             return None
         innermost = max(nested, key=lambda each: each.began_s)

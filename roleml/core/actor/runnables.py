@@ -92,7 +92,10 @@ class Runnables:
 
     def role_in(self, thread: int) -> str:
         """Return the name of the role whose run() has this thread, or ""."""
-        return next((name for name, (_, own) in self.threads.copy().items() if own.ident == thread), "")
+        for name, (_, own) in self.threads.copy().items():
+            if own.ident == thread and own.is_alive():  # the id of an ended thread is reused
+                return name
+        return ""
 
     def any_failed(self) -> bool:
         """Return True if run() has failed in a role that is still hosted."""
