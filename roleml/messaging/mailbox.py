@@ -32,6 +32,7 @@ from roleml.messaging.exceptions import (
 )
 from roleml.messaging.filters import Stamps
 from roleml.messaging.presence import End, Incarnation, Peers
+from roleml.messaging.removals import RecentRemovals
 from roleml.messaging.requests import Pending, Requests
 from roleml.messaging.server import Request, Server
 from roleml.messaging.signing import Seals, SigningCodec
@@ -75,6 +76,7 @@ class Mailbox:
         #: runs background work in order; its keys are up to the users
         self.executor = OrderedExecutor(pool, shared_clock().after)
         self.stats = MessageStats()
+        self.removals = RecentRemovals()
         self._pool = pool
         self._codec = SigningCodec(codec, seals)
         self._requests = Requests(transport.incarnation)
@@ -87,6 +89,7 @@ class Mailbox:
         self._on_presence: list[Callable[[str, Presence], None]] = []
         self._on_outage: Callable[[], None] | None = None
         self._on_end: Callable[[str], None] | None = None
+        self._on_removal: Callable[[str], None] | None = None
 
     # what the actor plugs in before start, besides the handlers of `server`
 
@@ -116,6 +119,10 @@ class Mailbox:
         """Call ``handler()`` when the connection is lost, before any later event. It must not block."""
         self._on_outage = handler
 
+    def on_removal(self, handler: Callable[[str], None]) -> None:
+        """Call ``handler(actor)`` when `forget` gives up a whole actor."""
+        self._on_removal = handler
+
     # the life of the actor
 
     def start(self) -> None:
@@ -141,7 +148,7 @@ class Mailbox:
             self.transport = ForkedTransport(self.name)
             self.transport.start(self)
             self._peers = Peers(self.transport, self._check_superseded)
-        renew_locks(self, self.stats, self.account, self._peers)
+        renew_locks(self, self.stats, self.removals, self.account, self._peers)
         self.executor.reset_after_fork()
         self.server.reset_after_fork(self.transport)
         self._requests.reset_after_fork(f"a forked process gets no answers to its parent's calls; {REMEDY}")
@@ -440,6 +447,10 @@ class Mailbox:
         self._cancel(self._requests.remove_if(is_orphaned), is_callee_gone=True)
         self._requests.forget(actor)
         self.stats.forget(actor)
+        if is_down or actor not in self._peers.actors:  # the end of its membership may have ended the watch
+            self.removals.add(actor)
+            if self._on_removal is not None:
+                self._on_removal(actor)
         self.unwatch(actor)
 
     def _cancel(self, pendings: list[Pending], *, is_callee_gone: bool = False) -> None:

@@ -233,8 +233,12 @@ class Surveyor:
         """Remove the actors that were stopped, unless they are expected, have tasks, or were seen online.
 
         Such an actor leaves its task queues for its return. An actor that was lost also leaves its service
-        queues, for ten minutes, and stays listed.
+        queues, for ten minutes, and stays listed. One that a server has removed counts as stopped and unseen.
         """
+        for name in _removed_actors(sights) - connected:
+            self._lost.discard(name)
+            self._online.discard(name)
+            self._gone_s.pop(name, None)
         for name in sights.keys() - connected - self._lost - set(self._expected) - self._online:
             sight = sights[name]
             has_tasks = sight.tasks_waiting or sight.dead_lettered or sight.is_uncounted
@@ -285,3 +289,13 @@ class Surveyor:
         self._online |= there
         for name in sights.keys() & self._gone_s:
             sights[name].gone_s = now - self._gone_s[name]
+
+
+def _removed_actors(sights: Mapping[str, Sight]) -> set[str]:
+    """Return the actors that a report names as removed, unless any report still has them as members."""
+    reports = [sight.report for sight in sights.values() if sight.report]
+    removed = {name for report in reports for name in report.get("removed", ())}
+    for report in reports:
+        for members in report.get("relationships", {}).values():
+            removed.difference_update(member.partition("/")[0] for member in members)
+    return removed

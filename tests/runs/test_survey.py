@@ -126,6 +126,32 @@ def test_an_actor_is_gone_since_it_was_last_missed_first(world: World) -> None:
     assert gone == [None, 0, 7, None, 0]
 
 
+@pytest.mark.parametrize(
+    ("report", "expected", "tasks", "listed"),
+    [
+        ({"removed": ["a"]}, [], 0, False),
+        ({"removed": ["other"]}, [], 0, True),
+        ({"removed": ["a"]}, ["a"], 0, True),
+        ({"removed": ["a"]}, [], 1, True),
+        ({"removed": ["a"], "relationships": {"peer": ["a/x"]}}, [], 0, True),
+    ],
+)
+def test_a_lost_actor_that_was_removed_is_listed_only_if_it_is_still_needed(
+    world: World, report: dict[str, Any], expected: list[str], tasks: int, listed: bool
+) -> None:
+    world.queues = [queue("q.a.x.services", 0), queue("q.a.x.tasks", tasks)]
+    world.answers = {"server": report}
+    assert ("a" in world.surveyor(*expected).look(1).actors) == listed
+
+
+def test_a_removed_actor_that_was_seen_online_stays_unlisted_until_it_returns(world: World) -> None:
+    world.queues, surveyor, listed = [queue("q.a.x.tasks", 0)], world.surveyor(), []
+    removing = {"server": {"removed": ["a"]}}
+    for world.answers in ({"a": {}}, {}, removing, {}, {"a": {}, **removing}):
+        listed.append("a" in surveyor.look(1).actors)
+    assert listed == [True, True, False, False, True]
+
+
 def test_certificates_are_read_again_after_their_interval(world: World) -> None:
     surveyor, read = world.surveyor(), []
     for later_s in (0, CERTIFICATES_S - 1, 1):

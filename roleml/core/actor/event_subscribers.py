@@ -77,6 +77,7 @@ class Events:
         self._inlets = Inlets(dispatch.lock)
         mailbox.on_event(self._arrive)
         mailbox.on_outage(self._begin_outage)
+        mailbox.on_removal(losses.forget_source)
         mailbox.watched_while(lambda actor: bool(self._inlets.of(actor)))
         if not is_clock_virtual():  # there, further news would change the run that a seed gives
             mailbox.watched_while(losses.ended.__contains__)
@@ -524,6 +525,9 @@ class Events:
         is_unproven, inlet.is_unproven = inlet.is_unproven, False
         if is_unproven and inlet.position.is_in_doubt:
             self.losses.report(inlet, POSSIBLE_GAP)
+            actor = inlet.origin.source.actor_name
+            if actor in self._mailbox.removals.names():  # it was removed while it had time to return
+                self.losses.forget_source(actor)
 
     def _begin_outage(self) -> None:
         for inlet in self._inlets.all():

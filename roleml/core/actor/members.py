@@ -210,6 +210,9 @@ class Members:
 
     def relationship_changed(self, name: str, change: str, members: Collection[RoleInstanceID]) -> None:
         """Follow the change. Added members may have been members before, and removed ones may not."""
+        if change == "add":
+            for member in members:
+                self._mailbox.removals.discard(member.actor_name)
         follow = self._joined if change == "add" else self._left
         for follower in self._started():
             follow(follower, name, members)

@@ -80,6 +80,16 @@ class MissedEvents:
         with self._lock:
             self._missed = {key: count for key, count in self._missed.items() if key[0] != name}
 
+    def forget_source(self, actor: str) -> None:
+        """Drop the counts and the ended subscriptions of an actor that is gone for good."""
+        with self._lock:
+            self.ended.pop(actor, None)
+            self._missed = {
+                (name, origin): count
+                for (name, origin), count in self._missed.items()
+                if origin.source.actor_name != actor
+            }
+
     def report_end(self, inlet: Inlet) -> None:
         """Log each `Role.subscribe` that ends with a lost source. That is normal at the end of a run."""
         actor = inlet.origin.source.actor_name

@@ -33,6 +33,7 @@ from roleml.library.mergers.numpy import ArrayDictAverager
 from roleml.library.rounds.round import Round
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.rabbitmq.redeliveries import Recent
+from roleml.messaging.removals import RecentRemovals
 from roleml.messaging.transport import Presence
 from tests.actors import DEADLINE_S, Actors, Probe, at, in_thread, wait_until
 from tests.library.federated.test_rounds import Client, Vector, fail, returning
@@ -211,6 +212,21 @@ def test_a_removed_client_registers_again_when_it_reconnects(actors: Actors) -> 
         wait_until(lambda: fleet.members() == {"a"})
     fleet.begin().result(DEADLINE_S)
     assert fleet.next_answerers() == ["a"]
+
+
+def test_a_report_names_a_removed_client_until_it_returns_or_its_queues_have_expired(
+    actors: Actors, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fleet = Fleet(actors, server(), NEVER_S)
+    fleet.join("a", "b", "online")
+    fleet.stop("a", "b")
+    wait_until(lambda: all(map(mailbox_of(fleet.server).is_down, "ab")))
+    fleet.remove("a", "b", "online")
+    assert fleet.server.report()["removed"] == ["a", "b"]
+    fleet.join("a")
+    assert fleet.server.report()["removed"] == ["b"]
+    monkeypatch.setattr("roleml.messaging.removals.REMEMBERED_S", -1)
+    assert "removed" not in fleet.server.report()
 
 
 def refused_on_return(actors: Actors, monkeypatch: pytest.MonkeyPatch) -> Fleet:
@@ -434,6 +450,16 @@ def test_a_client_without_samples_does_not_replace_a_removed_one(actors: Actors,
     assert run.result(DEADLINE_S) == {"accuracy": 1.0}
 
 
+def test_the_reason_of_a_round_without_any_members_has_no_zeros(actors: Actors) -> None:
+    fleet = Fleet(actors, server(at_least=1))
+    fleet.join("a")
+    fleet.stop("a")
+    wait_until(lambda: not fleet.members())
+    run = fleet.begin()
+    wait_for_reason(fleet, run, "round 1 needs 1 client, and none is online")
+    run.cancel()
+
+
 def test_turns_wait_if_a_removal_leaves_only_clients_without_samples(actors: Actors) -> None:
     fleet = Fleet(actors, BufferedServer(rounds=1))
     fleet.join("a")
@@ -548,7 +574,7 @@ def reachable_from(root: object) -> list[object]:
                 "roleml.shared.clock",
                 "roleml.messaging.embedded",
             )
-            is_bounded = isinstance(each, Recent) or hasattr(type(each), "cache_info")
+            is_bounded = isinstance(each, Recent | RecentRemovals) or hasattr(type(each), "cache_info")
             if id(each) not in seen and (is_data or is_part) and not (is_shared or is_bounded):
                 seen[id(each)] = each
                 unvisited.append(each)

@@ -208,4 +208,6 @@ def advise_on_quorum(needed: int, fewest_updates: int) -> str:
 
 def describe_online(online: int, members: int) -> str:
     """Return a phrase such as "3 of 8 are online"."""
+    if not members:
+        return "none is online"
     return f"{online} of {members} {'is' if online == 1 else 'are'} online"
