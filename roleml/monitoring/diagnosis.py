@@ -208,13 +208,16 @@ def _queues(api: ManagementAPI, vhost: str, survey: Survey) -> Iterator[Finding]
 
 
 def _leftovers(api: ManagementAPI, vhost: str) -> Iterator[Finding]:
+    queues = api.get("queues", vhost, columns=("name", "messages_ready"))
+    filled = {queue["name"] for queue in queues if queue.get("messages_ready")}
     for actor, left in leftovers(api, vhost).items():
         if left.exchanges and not left.connected:
+            force = "--force " if filled.intersection(left.task_queues) else ""  # also for cancelled tasks
             yield Finding(
                 "warning",
                 "leftovers",
                 f"actor {actor} is not connected, but {len(left.exchanges)} of its event exchanges remain",
-                f"start it; if it will not return: roleml broker forget {actor}",
+                f"start it; if it will not return: roleml broker forget {force}{actor}",
             )
 
 

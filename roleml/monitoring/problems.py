@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import roleml
 from roleml.messaging.rabbitmq.admin.diagnostics import Finding
-from roleml.monitoring.logins import REMEDY, describe_ignoring
+from roleml.monitoring.logins import REMEDY, IgnoredLoginError, describe_ignoring
 from roleml.monitoring.stored_tasks import awaited_tasks
 from roleml.shared.build import build_id
 from roleml.shared.printable import printable
@@ -72,6 +72,14 @@ class Wait(NamedTuple):
         return printable(f"{who} has waited {ago(self.for_s)}: {' '.join(self.reason.split())}")
 
 
+class IgnoredLoginFinding(Finding):
+    """A finding that actors ignore the observer's login. It cites the same page as the error."""
+
+    @property
+    def code(self) -> str:
+        return IgnoredLoginError.code
+
+
 def problems(survey: Survey) -> Iterator[Finding]:
     """Yield each problem with its remedy."""
     yield from (_wait_finding(wait) for wait in waits(survey) if wait.is_stalled)
@@ -120,7 +128,7 @@ def problems(survey: Survey) -> Iterator[Finding]:
             remedy = f"update RoleML for {sight.name} to 1.0.0 or later"
             yield Finding("warning", "version skew", sight.unreadable, remedy)
     if survey.ignoring:
-        yield Finding("warning", "connection", describe_ignoring(survey.ignoring), REMEDY)
+        yield IgnoredLoginFinding("warning", "connection", describe_ignoring(survey.ignoring), REMEDY)
     yield from _ending_certificates(certificates(survey))
 
 

@@ -170,6 +170,7 @@ def test_the_administrator_is_told_which_login_the_actors_answer(app: Applicatio
     code, text = command("doctor", *app.as_administrator())
     assert code == 0, text
     assert "could not ask the actors" in text
+    assert "[RML-M016]" in text
     assert "no messages are waiting" in text
     assert "does not reply" not in text
 

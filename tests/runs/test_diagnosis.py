@@ -127,6 +127,13 @@ def test_exchanges_are_leftovers_only_if_their_actor_is_gone() -> None:
     assert finding.startswith("warning: actor b is not connected, but 2 of its event exchanges remain")
 
 
+@pytest.mark.parametrize(("messages", "command"), [(0, "forget a"), (2, "forget --force a")])
+def test_the_remedy_for_leftovers_has_force_if_forget_would_refuse(messages: int, command: str) -> None:
+    queues = [WAITING | {"messages_ready": messages}]
+    (finding,) = found("leftovers", exchanges=[{"name": "x.a.trainer.done"}], queues=queues)
+    assert finding.endswith(f"roleml broker {command}")
+
+
 def test_the_versions_of_connected_processes_are_compared() -> None:
     ours = [{"name": name, "client_properties": OURS} for name in "ab"]
     old = {"name": "c", "client_properties": OURS | {"version": "0.3"}}

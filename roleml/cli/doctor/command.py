@@ -107,7 +107,7 @@ def _examine(broker: BrokerURL, arguments: argparse.Namespace) -> Iterator[Findi
     from roleml.messaging.rabbitmq.admin.tls import certificate_ends
     from roleml.monitoring.diagnosis import findings, silent_actors
     from roleml.monitoring.logins import REMEDY, IgnoredLoginError
-    from roleml.monitoring.problems import notable_waits, problems
+    from roleml.monitoring.problems import IgnoredLoginFinding, notable_waits, problems
     from roleml.monitoring.survey import Survey
 
     failed, name_in_use = set(), None
@@ -123,7 +123,8 @@ def _examine(broker: BrokerURL, arguments: argparse.Namespace) -> Iterator[Findi
         try:
             survey = _survey(broker, arguments)
         except IgnoredLoginError as error:
-            yield Finding("warning", "connection", f"could not ask the actors: {error.cause}", REMEDY)
+            text = f"could not ask the actors: {error.cause}"
+            yield IgnoredLoginFinding("warning", "connection", text, REMEDY)
         except MsgConnectionError as error:
             unasked = error
     survey = survey or Survey({}, None, 0.0, certificates=certificate_ends(broker))
