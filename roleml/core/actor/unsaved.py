@@ -24,7 +24,8 @@ class Unsaved:
     """A check for roles without ``state_dict`` whose attributes change while they run.
 
     There is one warning for each such role. The check detects changes inside dicts,
-    lists, sets and deques, but not inside other objects.
+    lists, sets and deques, but not inside other objects. It skips the attributes that a role of the library
+    names in `_transient_attributes`.
     """
 
     def __init__(self) -> None:
@@ -45,6 +46,8 @@ class Unsaved:
         for name, before in list(self._before.items()):
             role = roles.get(name)
             now = {} if role is None else dict(vars(role))
+            for attribute in getattr(role, "_transient_attributes", ()):
+                now.pop(attribute, None)
             changed = [key for key, value in now.items() if key not in before or _differ(value, before[key])]
             if changed and self._before.pop(name, None) is not None:
                 logger.warning(

@@ -31,6 +31,7 @@ class ClientInitiator(Role, Runnable):
     #: the relationship that contains the server's initiator
     RELATIONSHIP_NAME: ClassVar[str] = "server"
 
+    _transient_attributes: ClassVar[tuple[str, ...]] = ("_ClientInitiator__last_error",)
     __last_error = ""
 
     def __init_subclass__(cls, **options: Any) -> None:

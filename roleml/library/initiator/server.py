@@ -6,6 +6,7 @@ import math
 import threading
 from collections.abc import Callable
 from functools import partial
+from typing import ClassVar
 
 from roleml.core.actor.actor import is_stopping
 from roleml.core.context import RoleInstanceID
@@ -26,6 +27,12 @@ class ServerInitiator(Role, Runnable):
     :meth:`register_impl`.
     """
 
+    #: no checkpoint needs these, since clients register again at a resumed server
+    _transient_attributes: ClassVar[tuple[str, ...]] = (
+        "_registered",
+        "_stopped",
+        "_ServerInitiator__countdowns",
+    )
     __remove_after_s: float | None = None
 
     def __init__(
@@ -81,9 +88,12 @@ class ServerInitiator(Role, Runnable):
                 self.__start_countdown(instance)
             with self._lock:
                 self._registered.add(instance)
-                enough = len(self._registered) >= self.min_clients
-        self.logger.info("%s is registered (%d of %d)", instance, len(self._registered), self.min_clients)
-        if enough:
+                count = len(self._registered)
+        if count <= self.min_clients:
+            self.logger.info("%s is registered (%d of %d)", instance, count, self.min_clients)
+        else:
+            self.logger.info("%s is registered (%d in all)", instance, count)
+        if count >= self.min_clients:
             self._enough.set()
 
     def run(self) -> None:

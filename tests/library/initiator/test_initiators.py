@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import queue
+import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -132,3 +134,36 @@ def test_a_client_that_has_not_registered_ends_when_it_is_stopped() -> None:
     running = in_thread(initiator.run)
     initiator.stop()
     assert running.result(DEADLINE_S) is None
+
+
+class CountingServer(Server):
+    accepted = 0
+
+    def register_impl(self, instance: rml.RoleInstanceID) -> None:
+        self.accepted += 1
+
+
+@pytest.mark.parametrize(("cls", "unsaved"), [(Server, []), (CountingServer, ["accepted"])])
+def test_a_checkpoint_warns_only_of_the_attributes_of_a_subclass(
+    actors: Actors, tmp_path: Path, caplog: pytest.LogCaptureFixture, cls: type[Server], unsaved: list[str]
+) -> None:
+    server = cls(min_clients=1, remove_after_s=1e6)
+    managers = {"manager": ["server/initiator"]}
+    actor = actors.start("server", {"initiator": server}, relationships=managers, checkpoint=tmp_path)
+    join(actors, "a")
+    server.started.get(timeout=DEADLINE_S)
+    server.save_checkpoint()
+    actor.stop()
+    assert re.findall("checkpoints do not include (.*) of role", caplog.text) == unsaved
+
+
+def test_the_log_counts_towards_min_clients_only_until_it_is_reached(
+    actors: Actors, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "roleml.roles")
+    serve(actors, min_clients=1)
+    join(actors, "a")
+    wait_until(lambda: "a/trainer is registered (1 of 1)" in caplog.text)
+    join(actors, "b")
+    wait_until(lambda: "b/trainer is registered (" in caplog.text)
+    assert "b/trainer is registered (2 in all)" in caplog.text
