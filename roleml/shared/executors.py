@@ -108,12 +108,13 @@ call_in_forks(lambda: vars(_here).clear())
 
 
 class waiting:  # noqa: N801  # used like a function, and quicker than one
-    """Mark a block in which a role only waits, so that other tasks may begin meanwhile.
+    """Mark a block in which a role only waits, so that other tasks may begin; `roleml status` shows `reason`
+    with the block's duration, so enclose a whole polling loop.
 
     Args:
-        reason: the text that `roleml status` shows with the duration of the block, such as "2 of 3 votes have
-            arrived". Any actor on the broker can read it. For a text that changes, pass a function. Another
-            thread calls it for each report, so it must not block. An empty text shows nothing.
+        reason: a text such as "2 of 3 votes have arrived". Any actor on the broker can read it. For a text
+            that changes, pass a function. Another thread calls it for each report, so it must not block. An
+            empty text shows nothing.
 
     Raises:
         TypeError: the reason is neither a string nor a function.
