@@ -265,7 +265,8 @@ def check_stored(predictor: Any) -> None:
         if predictor.preparation.styles.get(column.name, {}).get("unit") == "%":
             values = (100 * values).round().map("{:.0f}%".format)
         table[column.name] = values.mask((random.random(ROWS) < 0.3) & (np.arange(ROWS) % 4 > 0))
-    predictor.export("model.onnx")
+    has_own_scales = any(each.series for each in predictor.calibrations.values())
+    predictor.export("model.onnx", series="a" if has_own_scales else None)
     assert_file_predicts_alike(
         "model.onnx", predictor, table, np.arange(0, ROWS, 4) if schema.window else None
     )

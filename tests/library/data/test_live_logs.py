@@ -584,5 +584,5 @@ def test_under_min_count_each_window_has_a_reading_of_its_own(impose):
     options = {"target": False, "window": 2, "resample": "1min", **WHOLE}
     assert read(table, **options).size() == 8
     impose(min_count=5, least_rows=5)
-    with pytest.raises(ValueError, match="needs 5 rows"):
+    with pytest.raises(ValueError, match="needs 5 training windows"):
         read(table, **options).size()
