@@ -248,8 +248,8 @@ def stored_predictors(samples: Path) -> list[Path]:
     return found
 
 
-def check_stored(predictor: Any) -> None:
-    """Compare a stored model's file with `predict`, on rows that resemble its training data."""
+def rows_for(predictor: Any) -> pd.DataFrame:
+    """Return rows that resemble the training data of a stored model."""
     random = np.random.default_rng(0)
     schema, options = predictor.preparation.schema, predictor.preparation.options
     table = pd.DataFrame({name: ["a"] * ROWS for name in (options.series, options.group) if name})
@@ -265,11 +265,15 @@ def check_stored(predictor: Any) -> None:
         if predictor.preparation.styles.get(column.name, {}).get("unit") == "%":
             values = (100 * values).round().map("{:.0f}%".format)
         table[column.name] = values.mask((random.random(ROWS) < 0.3) & (np.arange(ROWS) % 4 > 0))
+    return table
+
+
+def check_stored(predictor: Any) -> None:
+    """Compare a stored model's file with `predict`."""
     has_own_scales = any(each.series for each in predictor.calibrations.values())
     predictor.export("model.onnx", series="a" if has_own_scales else None)
-    assert_file_predicts_alike(
-        "model.onnx", predictor, table, np.arange(0, ROWS, 4) if schema.window else None
-    )
+    starts = np.arange(0, ROWS, 4) if predictor.preparation.schema.window else None
+    assert_file_predicts_alike("model.onnx", predictor, rows_for(predictor), starts)
 
 
 def test_the_files_of_earlier_releases_predict_alike() -> None:
@@ -279,4 +283,6 @@ def test_the_files_of_earlier_releases_predict_alike() -> None:
         predictor = federated.load(folder)
         if len(predictor.calibrations) > 1:
             predictor = federated.load(folder, client=next(iter(predictor.calibrations)))
+        elif predictor.preparation.schema.reconstructs and not predictor.calibrations:  # a hub keeps none
+            predictor = federated.load(folder, reference=rows_for(predictor))
         check_stored(predictor)
