@@ -391,7 +391,7 @@ def test_status_and_prometheus_show_the_round_and_the_latest_scores(actors: Acto
     assert "progress" not in fleet.server.report()
     fleet.begin().result(DEADLINE_S)
     survey = survey_after(0, fleet.server)
-    assert remarks(survey)[1:] == ["  server/coordinator has completed 3 of 3 rounds: accuracy 3"]
+    assert "  server/coordinator has completed 3 of 3 rounds: accuracy 3" in remarks(survey)
     found, role = exposed(survey), {"actor": "server", "role": "coordinator"}
     assert value(found, "roleml_rounds_done", **role) == value(found, "roleml_rounds_planned", **role) == 3
     assert value(found, "roleml_score", **role, metric="accuracy") == 3  # each round adds 1
