@@ -30,6 +30,29 @@ class Auditor(rml.Role):
         assert balance >= 0, "the account is overdrawn"
 
 
+class ConfirmingAuditor(Auditor):
+    def __init__(self):
+        self.has_last_balance = threading.Event()
+
+    def check(self, bank, balance):
+        if balance < 0:
+            self.has_last_balance.set()
+        super().check(bank, balance)
+
+    @rml.Service(expand=True)
+    def confirm(self, caller):
+        self.has_last_balance.wait()
+
+
+class PatientBank(RunningBank):
+    """Ends the run only when its events have reached the auditors, which may be in other processes."""
+
+    def run(self):
+        super().run()
+        for auditor in ("first", "second"):
+            self.call(auditor, "confirm")
+
+
 class Greeter(rml.Role, rml.Runnable):
     def __init__(self):
         self.began = threading.Event()

@@ -65,8 +65,8 @@ def test_a_failed_member_handler_is_named():
 
 @pytest.mark.posix
 def test_failures_in_workers_are_named():
-    auditors = [actor(name, "Auditor", bank="branch") for name in ("a1", "a2")]
-    branch = actor("branch", "RunningBank", first="a1", second="a2")
+    auditors = [actor(name, "ConfirmingAuditor", bank="branch") for name in ("a1", "a2")]
+    branch = actor("branch", "PatientBank", first="a1", second="a2")
     branch["wait_for_members_s"] = DEADLINE_S  # an auditor that starts later would miss the events
     outcome = run(write(*auditors, branch), workers=2)
     assert sorted(text.partition(" ")[0] for text in outcome.failures) == ["a1/main.check", "a2/main.check"]
