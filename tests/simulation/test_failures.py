@@ -180,6 +180,20 @@ def test_a_misspelt_relationship_gets_one_warning(capsys):
     assert capsys.readouterr().out.count(text) == 1
 
 
+@pytest.mark.parametrize("search", ["note_start_order", "Check.note_misspelt_relationships"])
+def test_a_search_for_a_note_does_not_stop_the_check(monkeypatch, search):
+    def fail(_):
+        searched.append(search)
+        raise RecursionError
+
+    searched = []
+    module = "consistency" if "." in search else "files"
+    monkeypatch.setattr(f"roleml.experiments.checks.{module}.{search}", fail)
+    audit()
+    assert main(["check", "app.yaml"]) == 0
+    assert searched
+
+
 def test_check_has_only_a_note_for_a_misspelt_relationship(capsys):
     write(actor("w", "Worker"), actor("boss", "Boss", {"plan": "ping"}, workers="w"))
     assert main(["check", "--strict", "app.yaml"]) == 0

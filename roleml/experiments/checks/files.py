@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from roleml.core.advisories import OptionalSearch
 from roleml.core.builders.errors import ConfigError, Problem, require_mapping
 from roleml.core.builders.keys import ACTOR
 from roleml.experiments.checks.actors import ActorsCheck
@@ -113,8 +114,10 @@ def check_config(
             if profiles_have_roles and isinstance(check, RunCheck):  # a list with a section `experiment`
                 with_roles = ActorsCheck(config, marks)
                 with_roles.check()
-            note_start_order(with_roles)
-            with_roles.note_misspelt_relationships()
+            with OptionalSearch("the order of starting"):
+                note_start_order(with_roles)
+            with OptionalSearch("the names of the relationships"):
+                with_roles.note_misspelt_relationships()
             check.findings.notes = with_roles.findings.notes
     if short is not None:
         for problems in (check.findings.errors, check.findings.warnings):
