@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager
 from contextvars import ContextVar, Token
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, TypedDict
 
@@ -216,7 +217,8 @@ _NOBODY: AbstractSet[RoleInstanceID] = frozenset()
 _LIKENESS = 0.8
 
 
-def similar_relationship(name: str, known: Iterable[str]) -> str | None:
+@lru_cache(maxsize=256)  # a role may ask for an absent relationship in each call
+def similar_relationship(name: str, known: tuple[str, ...]) -> str | None:
     """Return the relationship of which an unknown name seems to be a misspelling, or None."""
     stem = name.rstrip(string.digits)
     is_numbered = stem != name  # such as `group2`, which is no misspelling of `group1`
@@ -330,7 +332,7 @@ class Relationships(ObservableTable[RelationshipListener]):
             if not isinstance(name, str) or name in self._misspelt_names or self._is_declared(name):
                 return
             own_names = self.names_of(name)
-            known = [each for each in (*self._members, *self._links) if each not in own_names]
+            known = tuple(each for each in (*self._members, *self._links) if each not in own_names)
             pairs = ((each, similar_relationship(each, known)) for each in own_names)
             misspelt, similar = next((pair for pair in pairs if pair[1] is not None), (name, None))
             if similar is None:

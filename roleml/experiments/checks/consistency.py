@@ -234,7 +234,7 @@ class Check:
         calls_of_class = {cls: own_calls_of(cls) for cls in classes if cls is not None}
         noted = set()
         for actor in self.actors.values():
-            known = [*actor.relationships, *actor.links]
+            known = (*actor.relationships, *actor.links)
             for role in actor.roles.values():
                 called = set() if role.cls is None else {name for name, _ in calls_of_class[role.cls]}
                 for name in sorted(called.difference(known, actor.roles)):
