@@ -43,7 +43,7 @@ class PrivateActors:
         self._raised: list[BaseException] = []
         #: these know the handlers that a stop has abandoned
         self._controls: dict[RoleInstanceID, StatusControl] = {}
-        self._runnables: set[RoleInstanceID] = set()
+        self._runnables: dict[RoleInstanceID, Runnable] = {}
 
     def add(
         self, role_id: RoleInstanceID, role: Role, relationships: Mapping[str, Iterable[RoleInstanceID]]
@@ -57,7 +57,7 @@ class PrivateActors:
         actor.add_role(role_id.instance_name, role)
         self._controls[role_id] = actor.role_status_manager.ctrls[role_id.instance_name]
         if isinstance(role, Runnable):
-            self._runnables.add(role_id)
+            self._runnables[role_id] = role
         return actor
 
     def _record_end_of_run(self, role_id: RoleInstanceID, _: str, error: BaseException | None) -> None:
@@ -105,14 +105,10 @@ class PrivateActors:
         A ``run()`` with its own ``stop()`` is not awaited, and may start new work forever.
         """
         deadline = Deadline(GRACE_S)
-        roles: dict[RoleInstanceID, object] = {
-            role_id: actor.roles.get(role_id.instance_name) for role_id, actor in self._actors.items()
-        }
-        runnables = {role_id: role for role_id, role in roles.items() if isinstance(role, Runnable)}
-        finite = {role_id for role_id, role in runnables.items() if not has_own_stop(role)}
+        finite = {role_id for role_id, role in self._runnables.items() if not has_own_stop(role)}
         with self.changed:
             self.changed.wait_for(lambda: finite <= self.ended_runs.keys(), deadline.next_wait_s())
-            has_endless_run = not runnables.keys() <= self.ended_runs.keys()
+            has_endless_run = not self._runnables.keys() <= self.ended_runs.keys()
         self._await_work(Deadline(_BRIEF_S) if has_endless_run else deadline)
         return not deadline.exhausted
 
@@ -171,8 +167,8 @@ class PrivateActors:
 
     def _still_running(self) -> list[str]:
         with self.changed:
-            runs = [f"run() of {role_id}" for role_id in sorted(self._runnables - self.ended_runs.keys())]
-        return runs + [
+            running = self._runnables.keys() - self.ended_runs.keys()
+        return [f"run() of {role_id}" for role_id in sorted(running)] + [
             f"a handler of {role_id}"
             for role_id, control in self._controls.items()
             if not all(ticket.is_stopped for ticket in control.abandoned)
