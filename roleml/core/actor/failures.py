@@ -16,7 +16,7 @@ from roleml.messaging.codec import register_named_tuple
 from roleml.messaging.requests import Pending
 from roleml.shared.tracebacks import with_frames
 
-#: The number of different failures that an actor remembers, and that of its latest failed tasks.
+#: An actor remembers this many different failures, and this many of its latest failed tasks.
 MOST_FAILURES = 100
 
 
