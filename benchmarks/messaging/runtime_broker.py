@@ -168,14 +168,14 @@ class Runtime:
         invocations = [call(target, "work", {"data": body}, wait=wait) for body in bodies]
         return [invocation.result(DEADLINE_S) for invocation in invocations]
 
-    def emit(self, events: int, body: bytes) -> float:
-        """Emit events. Return the seconds until each receiver has the last one."""
+    def emit(self, events: int, *bodies: bytes) -> float:
+        """Emit events, with the bodies in turn. Return the seconds until each receiver has the last one."""
         if not self._subscribed:
             self._ask("subscribe")
             self._subscribed = True
         start = time.monotonic()
         for number in range(1, events + 1):
-            self._driver.tick.emit({"data": body, "last": number == events})
+            self._driver.tick.emit({"data": bodies[number % len(bodies)], "last": number == events})
         return max(self._ask("ends")) - start
 
     def transfer(self, payload: memoryview, targets: list[rml.RoleInstanceID]) -> float:

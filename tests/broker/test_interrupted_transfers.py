@@ -326,6 +326,25 @@ def test_small_calls_pass_a_download_and_an_upload(line: Proxy, stores: tuple[St
     assert task.result(DEADLINE_S) == MODEL
 
 
+@pytest.mark.parametrize("event_bytes", [2 * MB, 100_000, 20_000])
+def test_a_reply_passes_a_backlog_of_events(
+    line: Proxy, stores: tuple[Store, Store], event_bytes: int
+) -> None:
+    near, far = stores
+    far.subscribe(NEAR, "updated", lambda _, args, payloads: far.models.append(payloads["model"]))
+    line.down.bytes_per_s = 100_000
+    events = [bytes([number]) * event_bytes for number in range(4 * MB // event_bytes)]
+    for event in events:
+        near.updated.emit(payloads={"model": event})
+    wait_until(lambda: line.down.nbytes > 50_000)
+    far.call(NEAR, "get", {"copies": 0})
+    assert line.down.nbytes < MB
+    line.down.bytes_per_s = None
+    wait_until(lambda: len(far.models) == len(events))
+    assert sorted(far.models) == events
+    assert line.down.nbytes < 1.1 * 4 * MB
+
+
 @pytest.mark.broker
 def test_the_tasks_of_a_cluster_keep_their_order_after_a_cut(
     line: Proxy, connect: Connect, broker_url: str, far_url: str

@@ -86,7 +86,7 @@ def connected(node: Node, vhost: str) -> list[dict[str, Any]]:
 #: Tables with a fixed limit, which grow by design until they are full.
 RINGS = {
     "Uploads._fast_until_s",  # 20,000 receivers
-    *("Window._large_arrivals_s", "Window._small_arrivals_s"),  # the times of the last 4 and 64 messages
+    *("Window._large_arrivals_s", "Window._small_arrivals_s"),  # the times of the last 4 and 256 messages
     # 20,000 messages, requests and tasks each, 1,000 replies, and 1,000 completed transfers
     *(f"Ledger._{kind}" for kind in ("messages", "requests", "finished", "replies")),
     *("Process._last_events", "Chunks._failed", "Chunks._used", "LargeEvents._seen", "Outgoing.headers"),

@@ -1,8 +1,8 @@
 """The consumers of a channel, with limits for what the broker sends ahead.
 
-AMQP fixes the prefetch count of a consumer at its start. So a `Window` grows by replacing its consumer, and
-a queue never has more than one. Messages that were on their way to the old consumer still arrive, in order,
-and can be acknowledged later.
+AMQP fixes the prefetch count of a consumer at its start. So a `Window` is resized by replacing its consumer,
+and a queue never has more than one. Messages that were on their way to the old consumer still arrive, in
+order, and can be acknowledged later.
 """
 
 from __future__ import annotations
@@ -50,7 +50,14 @@ class Consumers:
         self._consumers: dict[str, _Consumer] = {}
 
     def prepare(
-        self, queue: str, tag: str, take: Take, *, has_window: bool, schedule: Schedule | None = None
+        self,
+        queue: str,
+        tag: str,
+        take: Take,
+        *,
+        has_window: bool,
+        schedule: Schedule | None = None,
+        may_shrink: bool = False,
     ) -> Take:
         """Set the limit for the channel's next consumer, and return the callback that it must use.
 
@@ -58,7 +65,7 @@ class Consumers:
         """
         self._set_prefetch(self._line.first_window if has_window else self._widest)
         consumer = self._consumers[tag] = _Consumer(queue, tag)
-        return self._through_window(consumer, take, schedule) if has_window else take
+        return self._through_window(consumer, take, schedule, may_shrink=may_shrink) if has_window else take
 
     def cancel(self, tag: str) -> Steps:
         """Stop consuming a queue."""
@@ -77,7 +84,9 @@ class Consumers:
         """Make a round trip without an effect, whose answer follows the channel's earlier deliveries."""
         self._channel.basic_qos(prefetch_count=self._prefetch, callback=callback)
 
-    def _through_window(self, consumer: _Consumer, take: Take, schedule: Schedule | None) -> Take:
+    def _through_window(
+        self, consumer: _Consumer, take: Take, schedule: Schedule | None, *, may_shrink: bool
+    ) -> Take:
         tag = consumer.tag
 
         def replace_consumer(prefetch: int | None, _: pika.channel.Channel) -> Steps:
@@ -94,18 +103,18 @@ class Consumers:
             window.restart(consumer.tag, prefetch)
             yield from consume(self._channel, consumer.queue, window.take, consumer_tag=consumer.tag)
 
-        def widen(prefetch: int | None) -> None:
-            begin = partial(self._operations.begin, partial(replace_consumer, prefetch), check_widened)
+        def resize(prefetch: int | None) -> None:
+            begin = partial(self._operations.begin, partial(replace_consumer, prefetch), check_resized)
             if schedule is None:
                 begin()
             else:
                 schedule(begin)
 
-        def check_widened(error: BaseException | None) -> None:
+        def check_resized(error: BaseException | None) -> None:
             if error is not None and self._channel.is_open:  # a full window would block the queue
                 self._operations.start_over(error)
 
-        window = Window(self._prefetch, tag, take, widen, self._acks, self._line)
+        window = Window(self._prefetch, tag, take, resize, self._acks, self._line, may_shrink=may_shrink)
         return window.take
 
     def _set_prefetch(self, count: int) -> None:

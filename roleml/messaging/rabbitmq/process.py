@@ -49,7 +49,7 @@ from roleml.messaging.rabbitmq.operations import Channels, Operations
 from roleml.messaging.rabbitmq.prefetch import Consumers
 from roleml.messaging.rabbitmq.presence import UNSENT, LastWills, PresenceMonitor
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
-from roleml.messaging.rabbitmq.redeliveries import Acks, Line, Recent
+from roleml.messaging.rabbitmq.redeliveries import LARGEST_WINDOW, Acks, Line, Recent
 from roleml.messaging.rabbitmq.steps import Steps, at_once, together
 from roleml.messaging.rabbitmq.trials import Trials
 from roleml.messaging.rabbitmq.uploads import Uploads
@@ -62,8 +62,6 @@ from roleml.shared.forks import call_in_forks, renew_locks
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
-#: The maximum number of unacknowledged events and chunks.
-PREFETCH = 256
 #: The interval of checks on a cluster that the node still stores messages. It may fail two of them.
 CHECK_S = 10.0
 #: The channels that each consuming connection needs: for events, wills, the first actor, and two sequences.
@@ -187,8 +185,8 @@ class Process:
         arguments = topology.labelled(topology.process_arguments(), self.consuming.label)
         declare = partial(admin.queue_declare, self.queue, exclusive=True, arguments=arguments)
         acks, tag = Acks(self.consuming, events), topology.labelled_tag("process", self.consuming.label)
-        consumers = Consumers(events, acks, self.line, self.operations, PREFETCH)
-        take = consumers.prepare(self.queue, tag, partial(self._take, acks), has_window=self.line.is_unsteady)
+        consumers = Consumers(events, acks, self.line, self.operations, LARGEST_WINDOW)
+        take = consumers.prepare(self.queue, tag, partial(self._take, acks), has_window=True, may_shrink=True)
         missing_exchange, _ = yield at_once(
             self.channels.aside(topology.check_shared_exchanges),
             together(declare, self.wills.declare(admin, wills)),

@@ -29,6 +29,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum
+from itertools import pairwise
 from typing import Any
 
 import pika.channel
@@ -298,10 +299,8 @@ class Acks:
 STEADY_AFTER_S = 600.0
 #: The first size of a window, in messages, on a steady and on an unsteady line.
 FIRST_WINDOW, FIRST_UNSTEADY_WINDOW = 4, 2
-#: The largest window for large messages. One for small messages that would be larger is opened fully.
+#: The largest window. One for running tasks that would be larger is opened fully.
 LARGEST_WINDOW = 256
-#: A window is also opened fully if this number of small messages pass it in a row, within this time.
-BUSY_MESSAGES, BUSY_S = 64, 30.0
 #: A line is narrow if this number of chunks in a row have each arrived below this rate, 400 kbit/s.
 NARROW_CHUNKS, NARROW_BYTES_PER_S = 2, 50_000
 
@@ -365,10 +364,13 @@ class Line:
 
 
 class Window:
-    """The number of unacknowledged messages that the broker may send from one queue. It only grows.
+    """The number of unacknowledged messages that the broker may send from one queue.
 
     Without it, the broker writes a whole body to the socket at once. On a slow line, all other messages then
     wait behind that, and the broker hangs up if the socket stays full for 30 s.
+
+    It grows to the number of messages that pass in `AHEAD_S`. The broker counts messages, not bytes. So a
+    queue that alternates between many small messages and large ones needs a window that also shrinks.
 
     Held messages fill the window of the consumer that got them. The next consumer begins with an empty one.
     """
@@ -378,18 +380,21 @@ class Window:
         size: int,
         consumer_tag: str,
         take: Callable[[Any, Any, Any, bytes], None],
-        widen: Callable[[int | None], None],
+        resize: Callable[[int | None], None],
         acks: Acks,
         line: Line,
+        *,
+        may_shrink: bool = False,
     ) -> None:
-        """``widen(size)`` must replace the consumer, and call `restart`. None opens the window fully."""
+        """``resize(size)`` must replace the consumer, and call `restart`. None opens the window fully."""
         self._queue_tag = consumer_tag
         self._take = take
-        self._widen = widen
+        self._resize = resize
+        self._may_shrink = may_shrink
         self._acks = acks
         self._line = line
         self._large_arrivals_s = deque[float](maxlen=FIRST_WINDOW)
-        self._small_arrivals_s = deque[float](maxlen=BUSY_MESSAGES)
+        self._small_arrivals_s = deque[float](maxlen=LARGEST_WINDOW)
         self.restart(consumer_tag, size)
 
     def restart(self, consumer_tag: str, size: int | None) -> None:
@@ -402,47 +407,64 @@ class Window:
         self._timely: int | None = None
 
     def take(self, channel: Any, method: Any, properties: Any, body: bytes) -> None:
-        """Pass a delivery on, and widen the window if it holds the line up."""
+        """Pass a delivery on, and resize the window if it does not fit the line."""
         counts = method.consumer_tag == self._consumer_tag
         method.consumer_tag = self._queue_tag
         self._take(channel, method, properties, body)
         if not self._size:
             return
-        self._acks.flush()
-        if not counts:
-            return
-        self._held = list(filter(self._acks.is_held, (*self._held, method.delivery_tag)))
+        is_held = self._acks.is_held(method.delivery_tag)
+        is_large = len(body) > LARGE_BYTES
+        if is_large:
+            self._large_arrivals_s.append(time.monotonic())
+        elif not is_held:
+            self._small_arrivals_s.append(time.monotonic())
+        if self._held:
+            self._held = list(filter(self._acks.is_held, self._held))
+        if is_held and counts:
+            self._held.append(method.delivery_tag)
         room = self._size - len(self._held)
-        if len(body) > LARGE_BYTES:
-            self._timely = min(LARGEST_WINDOW, self._measure_large(len(body)))
-        elif method.delivery_tag not in self._held and self._measure_small():
-            self._ask_for(None)
-            return
-        if self._timely is not None:
-            # The largest window cannot grow, so it is replaced early enough to keep a fast line busy.
-            available = room if self._size == LARGEST_WINDOW else self._size
-            if room <= 0 or self._timely >= 2 * available or self._timely == LARGEST_WINDOW > self._size:
-                self._ask_for(min(LARGEST_WINDOW, max(self._timely, self._size * 3 // 2)))
-        elif room <= 0:  # any number of tasks may be running
+        if room < 2 * ACK_EVERY:  # the broker would wait for a batch of acknowledgements
+            self._acks.flush()
+        if counts and is_large:
+            self._timely = self._measure_large(len(body))
+        if counts and (is_large or is_held or room < LARGEST_WINDOW):
+            self._adjust(room, is_large=is_large)
+
+    def _adjust(self, room: int, *, is_large: bool) -> None:
+        timely = min(LARGEST_WINDOW, (self._timely or 0) + self._count_small())
+        # The largest window cannot grow, so it is replaced early enough to keep a fast line busy.
+        available = room if self._size == LARGEST_WINDOW else self._size
+        if room <= 0 and self._timely is None:  # any number of tasks may be running
             size = self._size * (2 if self._size <= FIRST_WINDOW else 8)
             self._ask_for(size if size <= LARGEST_WINDOW else None)
+        elif room <= 0 or timely >= 2 * available or timely == LARGEST_WINDOW > self._size:
+            self._ask_for(min(LARGEST_WINDOW, max(timely, self._size * 3 // 2)))
+        elif self._may_shrink and is_large and self._is_far_too_wide(timely):
+            self._ask_for(max(timely, self._line.first_window))
+
+    def _is_far_too_wide(self, timely: int) -> bool:
+        """Return true if a quarter of the size would do. One pause, such as a round trip, does not count."""
+        if self._size <= max(FIRST_WINDOW, 4 * timely):
+            return False
+        gaps_s = (later - earlier for earlier, later in pairwise(self._large_arrivals_s))
+        return all(gap_s * self._size > 4 * AHEAD_S for gap_s in gaps_s)
 
     def _ask_for(self, size: int | None) -> None:
         self._consumer_tag = None
-        self._widen(size)
+        self._resize(size)
 
     def _measure_large(self, nbytes: int) -> int:
-        """Record a large message. Return how many of its size should be on their way, or 0 if unknown."""
-        self._small_arrivals_s.clear()
+        """Return how many large messages of this size should be on their way, or 0 if that is unknown."""
         arrivals_s = self._large_arrivals_s
-        arrivals_s.append(time.monotonic())
         if len(arrivals_s) < FIRST_WINDOW:
             return 0
         each_s = max(1e-6, (arrivals_s[-1] - arrivals_s[0]) / (len(arrivals_s) - 1))
         return int(min(AHEAD_S / each_s, self._line.most_bytes_ahead / nbytes))
 
-    def _measure_small(self) -> bool:
-        """Record a small message. Return true if the queue is busy with such."""
-        arrivals_s = self._small_arrivals_s
-        arrivals_s.append(time.monotonic())
-        return len(arrivals_s) == BUSY_MESSAGES and arrivals_s[-1] - arrivals_s[0] < BUSY_S
+    def _count_small(self) -> int:
+        """Return the number of small messages that have passed within `AHEAD_S`."""
+        arrivals_s, oldest_s = self._small_arrivals_s, time.monotonic() - AHEAD_S
+        while arrivals_s and arrivals_s[0] < oldest_s:
+            arrivals_s.popleft()
+        return len(arrivals_s)
