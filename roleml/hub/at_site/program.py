@@ -209,7 +209,8 @@ def stand_by(
         require_cryptography()
     if ready_file is not None:
         prepare_ready_file(ready_file)
-    configure_logging(name)
+    log_format = settings().log_format
+    configure_logging(name, log_format=log_format)
     warn_if_exposed_on_windows(folder)
     record = None if name == HUB else SiteRecord(folder)
     settings_file = str(file.absolute()) if file else ""
@@ -243,6 +244,12 @@ def stand_by(
         if actor == name:  # it has connected again
             parts.login.hasten()
 
+    def follow_log_format() -> None:
+        nonlocal log_format
+        if settings().log_format != log_format:
+            log_format = settings().log_format
+            configure_logging(name, log_format=log_format)
+
     def serve(actor: BaseActor, signals: StopSignals) -> None:
         parts.reclaim_folders()
         if record is not None:
@@ -261,6 +268,7 @@ def stand_by(
                     if math.isinf(mailbox_of(actor).transport.login_refused_s):
                         login_ended.set()
                         break
+                    follow_log_format()
                     parts.login.is_connected = actor.is_connected()
                     parts.tend()
                     pause_s = next_tend_pause_s(parts, pause_s)

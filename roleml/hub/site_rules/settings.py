@@ -106,6 +106,7 @@ def _check_fingerprint(text: str) -> None:
 
 
 _NAME = ACTOR.fields["name"].kind
+_LOG_FORMAT = ACTOR.fields["log_format"].kind
 _NAMES = ListOf(_NAME, "names")
 _PERIODS = ListOf(Name("a period", lambda text: _period_includes(text, datetime.datetime.min)), "periods")
 _KEYS = MappingOf(_NAME, Name("a public key", _check_key), "users to public keys")
@@ -164,6 +165,9 @@ class Settings:
             SANDBOX_RULE, f"keep runs from other files and from the network, with bubblewrap. {SANDBOX_LIMIT}"
         ),
     ] = field(default=None, kw_only=True)
+    log_format: Annotated[
+        str, Field(_LOG_FORMAT, "the format of its log; 'json' writes one object per line")
+    ] = field(default="text", kw_only=True)
 
     def is_free(self, moment: datetime.datetime) -> bool:
         """Return True if the key `hours` lets the machine work at this local time."""
@@ -411,6 +415,8 @@ def _validate_and_convert(
         values["sandbox"] = Sandbox()
     elif sandbox is not False:
         values["sandbox"] = Sandbox(list(map(absolute, sandbox.get("read") or ())))
+    if "log_format" in values:
+        values["log_format"] = values["log_format"].lower()
     if "data" in values:
         values["data"] = {name: absolute(path) for name, path in values["data"].items()}
     return values | {key: absolute(values[key]) for key in ("folder", "script") if key in values}
