@@ -22,8 +22,9 @@ from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.rabbitmq.private import authority
 from roleml.messaging.rabbitmq.private.broker import PrivateBroker
 from tests.actors import wait_until
+from tests.cli.test_prometheus_hub import by_label, scrape
 from tests.manual import DOCS, type_in
-from tests.programs import ROOT, run_program
+from tests.programs import ROOT, Program, run_program
 from tests.released.releases import LAST_RELEASE
 from tests.test_readme import on_a_free_port
 
@@ -180,6 +181,11 @@ def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of,
         study.wait_for_log("hub", "expires in 3.0 days")
         code, said = run_program(study.home, "roleml", "status", "study/alice.invitation", "--strict")
         assert (code, "expires in 3.0 days" in said) == (1, True), said
+        with Program(study.home, "roleml", "prometheus", "study/alice.invitation", "--port", "0") as exporter:
+            found = scrape(exporter.line_with("/metrics"))
+        left_s = by_label(found, "roleml_certificate_remaining_seconds", "holder")
+        assert round(min(left_s.values()) / 86400) == 3
+        assert {holder.split()[0] for holder in left_s} == {"broker", "authority"}
         monkeypatch.setattr(authority, "CERTIFICATE_DAYS", -0.5)  # nobody has read the warnings
         authority.issue_certificate(study.broker.folder, ["localhost"])
         code, said = run_program(study.home, "roleml", "status", "study/alice.invitation")

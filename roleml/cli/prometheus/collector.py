@@ -311,9 +311,14 @@ def _of_problems(survey: Survey) -> Iterator[Metric]:
             differs.add_metric([name], has_other_version(sight.report))
             if "clock_ahead_s" in sight.report:
                 clock.add_metric([name], sight.report["clock_ahead_s"])
+    yield from (orphaned, failed, age, slow, clock, differs, certificate_family(certificates(survey)))
+
+
+def certificate_family(ends: Mapping[str, float]) -> Metric:
+    """Return the time left for each certificate, given its end in seconds since 1970 by holder."""
     left = GaugeMetricFamily(
         "roleml_certificate_remaining_seconds", "Time until a certificate expires.", labels=["holder"]
     )
-    for holder, end in certificates(survey).items():
+    for holder, end in ends.items():
         left.add_metric([holder], end - time.time())
-    yield from (orphaned, failed, age, slow, clock, differs, left)
+    return left

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least
+from roleml.cli.hub.user import connected
 from roleml.cli.launch import add_expected, add_surveying
+from roleml.cli.status.invitation import chosen_invitation, url_or_invitation
 from roleml.cli.surveying import surveying
 from roleml.hosting.foreground import telling
 from roleml.shared.extras import install_command
@@ -16,13 +21,16 @@ from roleml.shared.usage import CommandError
 from roleml.shared.waiting import Milestone
 
 if TYPE_CHECKING:
-    from roleml.monitoring.survey import Surveyor
+    from prometheus_client.registry import Collector
 
 
 DESCRIPTION = """\
 Serve the metrics of a running application to Prometheus: calls, durations, bytes, backlogs, redeliveries and
 failures of each actor and role. The actors reply through the broker, so Prometheus needs access to this
-process only. The actors are found through the broker's management plugin, or a configuration."""
+process only. The actors are found through the broker's management plugin, or a configuration.
+
+With an invitation in place of CONFIG or URL, serve the sites and runs of a hub, as far as 'roleml status'
+shows them to its holder."""
 
 EXIT_CODES = """\
 exit codes: 130 interrupted; 143 stopped by SIGTERM; 2 usage error, or the port is in use; 3 the broker cannot
@@ -45,7 +53,7 @@ def register(commands: Any) -> None:
         help="port to listen on; 0 chooses a free one (default: %(default)s)",
     )
     add("--address", default="127.0.0.1", metavar="HOST", help="address to listen on (default: %(default)s)")
-    add_surveying(parser)
+    add_surveying(parser, broker_type=url_or_invitation)
     parser.set_defaults(run=run)
 
 
@@ -56,21 +64,74 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(f"this needs prometheus-client: {install_command('prometheus')}")
 
     try:
-        with surveying(arguments) as surveyor:
-            surveyor.look(arguments.timeout)  # report errors now, not at the first scrape
-            _serve(surveyor, arguments)
+        with _collecting(arguments) as collector:
+            _serve(collector, arguments)
     except Interruption as interruption:
         return interruption.exit_code
     return 0
 
 
-def _serve(surveyor: Surveyor, arguments: argparse.Namespace) -> None:
-    from prometheus_client import CollectorRegistry, start_http_server
+@contextmanager
+def _collecting(arguments: argparse.Namespace) -> Iterator[Collector]:
+    """Yield the collector for the source that `status` would show. Raise errors now, not at a scrape."""
+    from roleml.messaging.exceptions import MsgConnectionError
+    from roleml.monitoring.logins import IgnoredLoginError
 
+    invitation = chosen_invitation(arguments)
+    with ExitStack() as stack:
+        if invitation:
+            yield stack.enter_context(_collecting_from_hub(invitation, arguments, may_be_offline=True))
+            return
+        try:
+            collector = stack.enter_context(_collecting_from_actors(arguments))
+        except (MsgConnectionError, CommandError) as error:  # a hub's users may not survey the broker
+            if arguments.config is not None or isinstance(error, IgnoredLoginError):
+                raise
+            try:
+                collector = stack.enter_context(_collecting_from_hub(arguments.broker, arguments))
+            except (MsgConnectionError, CommandError):
+                raise error from None
+        yield collector
+
+
+@contextmanager
+def _collecting_from_actors(arguments: argparse.Namespace) -> Iterator[Collector]:
     from roleml.cli.prometheus.collector import ApplicationCollector
 
+    with surveying(arguments) as surveyor:
+        surveyor.look(arguments.timeout)
+        yield ApplicationCollector(surveyor, arguments.timeout)
+
+
+@contextmanager
+def _collecting_from_hub(
+    broker: str | None, arguments: argparse.Namespace, *, may_be_offline: bool = False
+) -> Iterator[Collector]:
+    """Yield a collector of the hub at `broker`, which is a URL or the path of an invitation."""
+    from roleml.cli.prometheus.hub_collector import HubCollector, visible_overview
+    from roleml.core.logs import configure_logging
+    from roleml.hub.common.login import user_login
+    from roleml.messaging.exceptions import MsgConnectionError
+    from roleml.messaging.rabbitmq.admin.tls import certificate_ends
+    from roleml.messaging.rabbitmq.url import BrokerURL
+
+    name, url = user_login(broker, arguments.name)
+    configure_logging(name, console_level="WARNING")
+    with connected(argparse.Namespace(broker=broker, name=arguments.name)) as client:
+        try:
+            visible_overview(client)
+        except MsgConnectionError:
+            if not may_be_offline:
+                raise
+        certificates = partial(certificate_ends, BrokerURL.parse(url, name))
+        yield HubCollector(partial(visible_overview, client), certificates, arguments.timeout)
+
+
+def _serve(collector: Collector, arguments: argparse.Namespace) -> None:
+    from prometheus_client import CollectorRegistry, start_http_server
+
     registry = CollectorRegistry()
-    registry.register(ApplicationCollector(surveyor, arguments.timeout))
+    registry.register(collector)
     try:
         server, thread = start_http_server(arguments.port, arguments.address, registry)
     except OSError as error:

@@ -67,7 +67,7 @@ def register(commands: Any) -> None:
     status.set_defaults(run=run_status)
     top = commands.add_parser("top", help="show the same, live", description=TOP, epilog=TOP_CODES)
     add_expected(top)
-    add_surveying(top)
+    add_surveying(top, broker_type=url_or_invitation)
     top.add_argument(
         "-i", "--interval", metavar="SECONDS", type=positive, default=2.0, help="default: %(default)s"
     )
@@ -193,6 +193,10 @@ def run_top(arguments: argparse.Namespace) -> int:
     """Survey the actors until interrupted, and return the exit code."""
     from roleml.cli.status.screen import screen
 
+    if chosen_invitation(arguments):
+        raise CommandError(
+            "top shows actors, and takes no invitation; for a hub, use 'roleml status' or 'roleml ui'"
+        )
     before: Survey | None = None
     left = arguments.number
     try:

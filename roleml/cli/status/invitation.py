@@ -1,4 +1,4 @@
-"""`roleml status INVITATION`: the part of a hub that the holder of an invitation may see."""
+"""The part of a hub that the holder of an invitation may see, for `status` and `prometheus`."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from roleml.shared.shell import quote_path
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
+    from roleml.hub.at_user.client import HubClient
     from roleml.hub.common.messages import Overview
 
 
@@ -42,18 +43,24 @@ def overview_for(invitation: str, name: str | None) -> Overview:
         CommandError: the hub does not admit the holder.
         MsgConnectionError: the broker or the hub cannot be reached.
     """
-    from roleml.hub.common.messages import DeviceView, Overview, from_mapping
-    from roleml.messaging.observers import owner_of
-
     with connected(argparse.Namespace(broker=invitation, name=name)) as client:
         try:
             return client.overview()
-        except CommandError:  # the holder is not a user
-            admission = client.ask("get-admission")
-            if not admission["is_admitted"]:
-                raise
-        site = owner_of(client.profile.name)
+        except CommandError as refusal:  # the holder is not a user
+            overview = site_overview(client, refusal)
     say(f"a site sees only itself; for its runs and approvals: roleml runs {quote_path(invitation)}")
+    return overview
+
+
+def site_overview(client: HubClient, refusal: CommandError) -> Overview:
+    """Return a site's own state. Raises the hub's `refusal` of an overview if the client is not a site."""
+    from roleml.hub.common.messages import DeviceView, Overview, from_mapping
+    from roleml.messaging.observers import owner_of
+
+    admission = client.ask("get-admission")
+    if not admission["is_admitted"]:
+        raise refusal
+    site = owner_of(client.profile.name)
     if "devices" not in admission:
         view = DeviceView(site, "admitted", "the hub needs RoleML 1.0.0 to show more")
         return Overview(site, devices=[view])

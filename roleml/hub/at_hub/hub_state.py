@@ -79,13 +79,19 @@ class HubState:
             logger.warning("the record lacks that run %d was %s: %s", ticket.number, event, describe(error))
 
     @contextmanager
-    def as_user(self, user: str, number: int | None = None) -> Iterator[dict[int, Ticket]]:
-        """Hold the lock, and yield the runs that a user may see. A run of others is like a missing one."""
+    def as_user(
+        self, user: str, number: int | None = None, *, attends: bool = True
+    ) -> Iterator[dict[int, Ticket]]:
+        """Hold the lock, and yield the runs that a user may see. A run of others is like a missing one.
+
+        With `attends`, the request restarts the clock of `unattended_s` for the user's runs.
+        """
         settings = self.settings()
         schedule = self.schedule
         require(settings.is_user(user), f"{user} is not among the 'users' of the hub")
         with self.lock:
-            schedule.record_attendance(user, self.now())
+            if attends:
+                schedule.record_attendance(user, self.now())
             visible = {
                 n: each for n, each in schedule.tickets.items() if user in (each.owner, *settings.admins)
             }

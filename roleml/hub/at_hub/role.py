@@ -237,6 +237,11 @@ class Hub(Role, Runnable):
         return status_requests.overview(self._hub, caller.actor_name, number)
 
     @Service(expand=True)
+    def peek_overview(self, caller: RoleInstanceID) -> dict[str, Any]:
+        """Return the caller's `Overview` to a monitor, which must not keep runs with `unattended_s` alive."""
+        return status_requests.overview(self._hub, caller.actor_name, attends=False)
+
+    @Service(expand=True)
     def follow_run(self, caller: RoleInstanceID, number: int, session: str, revision: str) -> dict[str, Any]:
         """Return the `RunChanges` since the answer `revision`. The `session` gets a notice of the next."""
         audience = self._announcer.users

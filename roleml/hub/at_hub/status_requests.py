@@ -13,8 +13,8 @@ from roleml.hub.common.record import UNVERIFIED, gap_warnings
 from roleml.messaging.observers import owner_of
 
 
-def overview(hub: HubState, user: str, number: int | None = None) -> dict[str, Any]:
-    """Return the caller's `Overview`, or only one run of it."""
+def overview(hub: HubState, user: str, number: int | None = None, *, attends: bool = True) -> dict[str, Any]:
+    """Return the caller's `Overview`, or only one run of it. `HubState.as_user` describes `attends`."""
     schedule = hub.schedule
     now = hub.now()
     admitted = hub.settings().devices or ()
@@ -23,7 +23,7 @@ def overview(hub: HubState, user: str, number: int | None = None) -> dict[str, A
     def may_see(owner: str) -> bool:
         return is_admin or owner == user
 
-    with hub.as_user(user, number) as visible:
+    with hub.as_user(user, number, attends=attends) as visible:
         if number is not None:
             return asdict(Overview(user, [run_view(schedule, visible[number], now)]))
         runs = [run_view(schedule, each, now) for each in visible.values()]

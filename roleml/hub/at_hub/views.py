@@ -99,6 +99,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         held_back=ticket.held_back,
         held_back_codes=ticket.held_back_codes,
         deliver_as=ticket.fleet.deliver_as or "",
+        ended=ticket.ended,
     )
 
 

@@ -130,6 +130,15 @@ class HubClient(Role):
         """Return the hub's sites, and the runs that this user may see."""
         return from_mapping(Overview, self.ask("overview"))
 
+    def peek_overview(self) -> Overview:
+        """Return the `overview` without attending this user's runs, unless the hub has 1.3.0 or earlier."""
+        try:
+            return from_mapping(Overview, self.ask("peek-overview"))
+        except CommandError as error:
+            if not isinstance(error.__cause__, ChannelNotFoundError):
+                raise
+            return self.overview()
+
     def view(self, number: int) -> RunView:
         """Return the current state of one run."""
         return from_mapping(Overview, self.ask("overview", number=number)).runs[0]

@@ -168,10 +168,10 @@ def _action_button(run: RunView, address: str) -> str:
 
 def _progress_bar(run: RunView) -> str:
     """Return the HTML of a bar for an open run whose position is like `round 3/10`, or else nothing."""
-    done, _, total = run.position.partition(" ")[2].partition("/")
-    if run.state not in OPEN or not (done.isdecimal() and total.isdecimal()):
+    done, planned = run.rounds
+    if run.state not in OPEN or planned is None:
         return ""
-    return f'<div class="progress"><i style="width:{100 * int(done) // max(1, int(total))}%"></i></div>'
+    return f'<div class="progress"><i style="width:{100 * done // max(1, planned)}%"></i></div>'
 
 
 def _submission_time(run: RunView) -> str:

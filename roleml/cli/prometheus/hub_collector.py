@@ -1,0 +1,225 @@
+"""The metrics of a hub for Prometheus. They come from one user's `Overview`, so they reveal nothing more."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, wait
+from typing import Any, Generic, TypeVar
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from roleml.cli.prometheus.collector import certificate_family
+from roleml.cli.status.invitation import site_overview
+from roleml.hub.at_user.client import HubClient
+from roleml.hub.common.attention import needs_attention
+from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView
+from roleml.shared.errors import RoleMLError
+from roleml.shared.overlapping import in_background
+from roleml.shared.printable import printable
+from roleml.shared.usage import CommandError
+
+logger = logging.getLogger("roleml.cli")
+
+T = TypeVar("T")
+
+#: A hub with more sites has only their counts.
+MOST_SITES_WITH_SERIES = 1000
+_ONLINE = ("free", "busy", "paused")
+_SITE_STATES = (*_ONLINE, "offline", "invited")
+_FAILED = ("failed", "refused")
+_RUN_STATES = (*OPEN, "finished", "stopped", *_FAILED)
+_RUN_LABELS = ["run", "owner", "name"]
+
+
+def visible_overview(client: HubClient) -> Overview:
+    """Return the sites and runs of a user, or a site's own state.
+
+    Raises:
+        CommandError: the hub does not admit the client as a user or a site.
+        MsgConnectionError: the hub is offline.
+    """
+    try:
+        return client.peek_overview()
+    except CommandError as refusal:
+        overview = site_overview(client, refusal)
+    if overview.user == HUB:
+        raise CommandError("the hub's own login sees no sites and runs; name the invitation of an admin")
+    return overview
+
+
+class _SharedCall(Generic[T]):
+    """A call that may block for long. Scrapes share it until it returns, so that threads do not pile up."""
+
+    def __init__(self, function: Callable[[], T]) -> None:
+        self._function = function
+        self._lock = threading.Lock()
+        self._future: Future[T] | None = None
+
+    def begin(self) -> Future[T]:
+        """Start the call unless it is running, and return its future."""
+        with self._lock:
+            if self._future is None or self._future.done():
+                self._future = in_background(self._function)
+            return self._future
+
+
+class HubCollector(Collector):
+    """A collector that asks a hub at each scrape, and answers within `timeout_s` even if the hub does not.
+
+    `certificates` returns the end of each certificate in seconds since 1970, by holder.
+    """
+
+    def __init__(
+        self,
+        overview: Callable[[], Overview],
+        certificates: Callable[[], Mapping[str, float]],
+        timeout_s: float,
+    ) -> None:
+        self._overview = _SharedCall(overview)
+        self._certificates = _SharedCall(certificates)
+        self._timeout_s = timeout_s
+        self._failure = ""
+
+    def describe(self) -> Iterator[Metric]:
+        """Return no metrics in advance, so that the exporter can start before the hub."""
+        return iter(())
+
+    def collect(self) -> Iterator[Metric]:
+        answer = self._overview.begin()
+        certificates = self._certificates.begin()
+        calls: list[Future[Any]] = [answer, certificates]
+        wait(calls, self._timeout_s)
+        overview = self._overview_in(answer)
+        yield GaugeMetricFamily("roleml_hub_online", "1 if the hub has answered.", overview is not None)
+        if overview is not None:
+            yield from hub_families(overview)
+        if certificates.done():
+            yield certificate_family(certificates.result())
+
+    def _overview_in(self, answer: Future[Overview]) -> Overview | None:
+        """Return the hub's answer, or None. A cause is logged once, not at each scrape."""
+        failure = f"it has not answered within {self._timeout_s:g} s (--timeout)"
+        if answer.done():
+            try:
+                overview = answer.result()
+            except RoleMLError as error:
+                failure = str(error)
+            else:
+                self._failure = ""
+                return overview
+        if failure != self._failure:
+            logger.warning("no metrics of the hub: %s", failure)
+        self._failure = failure
+        return None
+
+
+def hub_families(overview: Overview) -> Iterator[Metric]:
+    """Yield the metrics of a hub's sites and runs. Their number does not grow with the runs that end."""
+    yield GaugeMetricFamily(
+        "roleml_hub_paused", "1 if the hub runs no servers, as with a full disk.", bool(overview.paused)
+    )
+    sites = overview.all_devices
+    yield from _site_counts(sites)
+    if len(sites) <= MOST_SITES_WITH_SERIES:
+        yield from _site_series(sites)
+    yield from _run_counts(overview.runs)
+    yield from _open_run_series([run for run in overview.runs if run.state in OPEN])
+    yield _last_failure(overview.runs)
+
+
+def _site_counts(sites: Sequence[DeviceView]) -> Iterator[Metric]:
+    numbers = Counter(site.state for site in sites)
+    by_state = GaugeMetricFamily(
+        "roleml_hub_sites", "Sites in each state. An invited site has never joined.", labels=["state"]
+    )
+    for state in _SITE_STATES:
+        by_state.add_metric([state], numbers[state])
+    yield by_state
+    yield GaugeMetricFamily(
+        "roleml_hub_sites_online",
+        "Sites that are free, busy or paused.",
+        sum(numbers[state] for state in _ONLINE),
+    )
+    yield GaugeMetricFamily(
+        "roleml_hub_sites_needing_attention",
+        "Sites with a problem, which 'roleml devices --attention' names.",
+        sum(map(needs_attention, sites)),
+    )
+
+
+def _site_series(sites: Sequence[DeviceView]) -> Iterator[Metric]:
+    online = GaugeMetricFamily("roleml_hub_site_online", "1 if the site is online.", labels=["site"])
+    joined = GaugeMetricFamily("roleml_hub_site_joined", "1 if the site has ever joined.", labels=["site"])
+    attention = GaugeMetricFamily(
+        "roleml_hub_site_needs_attention", "1 if the site has a problem.", labels=["site"]
+    )
+    for site in sites:
+        online.add_metric([site.name], site.state in _ONLINE)
+        joined.add_metric([site.name], site.state != "invited")
+        attention.add_metric([site.name], needs_attention(site))
+    yield from (online, joined, attention)
+
+
+def _run_counts(runs: Sequence[RunView]) -> Iterator[Metric]:
+    numbers = Counter(run.state for run in runs)
+    by_state = GaugeMetricFamily(
+        "roleml_hub_runs", "Runs in each state, without those that the hub has archived.", labels=["state"]
+    )
+    for state in _RUN_STATES:
+        by_state.add_metric([state], numbers[state])
+    yield by_state
+    yield GaugeMetricFamily(
+        "roleml_hub_models_held_back",
+        "Runs whose models the hub has held back, without those that it has archived.",
+        sum(bool(run.held_back) for run in runs),
+    )
+
+
+def _open_run_series(runs: Sequence[RunView]) -> Iterator[Metric]:
+    def family(name: str, description: str, *more_labels: str) -> GaugeMetricFamily:
+        return GaugeMetricFamily(f"roleml_hub_run_{name}", description, labels=[*_RUN_LABELS, *more_labels])
+
+    running = family("running", "1 if the run is running, and 0 while it is queued.")
+    hanging = family("hanging", "1 if a process of a running run seems to hang.")
+    done = family("rounds_done", "Completed rounds of a running run.")
+    planned = family("rounds_planned", "Planned rounds of a running run.")
+    scores = family("score", "Latest value of a metric of a running run.", "metric")
+    for run in runs:
+        labels = _labels_of(run)
+        running.add_metric(labels, run.state == "running")
+        if run.state != "running":
+            continue
+        hanging.add_metric(labels, bool(run.hanging))
+        rounds_done, rounds_planned = run.rounds
+        done.add_metric(labels, rounds_done)
+        if rounds_planned is not None:
+            planned.add_metric(labels, rounds_planned)
+        for metric, value in run.metrics.items():
+            scores.add_metric([*labels, printable(metric)], value)
+    yield from (running, hanging, done, planned, scores)
+
+
+def _last_failure(runs: Sequence[RunView]) -> Metric:
+    """Return the end of the last failed run. Unlike a count, it still grows when old runs are archived."""
+    family = GaugeMetricFamily(
+        "roleml_hub_last_failure_timestamp_seconds",
+        "End of the last run that has failed or was refused, in seconds since 1970.",
+        labels=_RUN_LABELS,
+    )
+    last = max((run for run in runs if run.state in _FAILED), key=_end_time, default=None)
+    if last is not None:
+        family.add_metric(_labels_of(last), _end_time(last))
+    return family
+
+
+def _end_time(run: RunView) -> float:
+    """Return the time of a run's end. For a hub up to 1.3.0, it is early by the run's time in the queue."""
+    return run.ended or (run.submitted or 0.0) + run.seconds
+
+
+def _labels_of(run: RunView) -> list[str]:
+    return [str(run.number), run.owner, printable(run.name)]
