@@ -1,0 +1,53 @@
+# Alert rules for the metrics of `roleml prometheus INVITATION`. Add this file to `rule_files` of your Prometheus.
+groups:
+  - name: roleml-hub
+    rules:
+      # The metric is absent if the exporter is down. It cannot start while the broker is unreachable.
+      - alert: RoleMLHubOffline
+        expr: roleml_hub_online == 0 or absent(roleml_hub_online)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The hub does not answer.
+          description: Check the hub, its broker and the exporter, whose output names the cause.
+
+      # A site that has never joined does not count. A hub with more than 1,000 sites has only their counts, and so one
+      # alert for all. If some of those are always offline, raise the 0 in the second line.
+      - alert: RoleMLSiteOffline
+        expr: |
+          (roleml_hub_site_online == 0 and roleml_hub_site_joined == 1)
+          or (roleml_hub_sites{state="offline"} > 0 unless ignoring (site, state) roleml_hub_site_online)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ with $labels.site }}The site {{ . }} is offline.{{ else }}Offline sites: {{ $value }}.{{ end }}"
+          description: "'roleml devices --attention' lists the sites with problems."
+
+      # If your rounds can take an hour, raise the offset.
+      - alert: RoleMLRunStalled
+        expr: |
+          roleml_hub_run_hanging == 1
+          or roleml_hub_run_rounds_done == roleml_hub_run_rounds_done offset 1h
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Run {{ $labels.run }} of {{ $labels.owner }} makes no progress.
+          description: "'roleml status' shows what the run is waiting for."
+
+      # The alert ends after an hour, or when the alert for the next failure replaces it.
+      - alert: RoleMLRunFailed
+        expr: time() - roleml_hub_last_failure_timestamp_seconds < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: Run {{ $labels.run }} of {{ $labels.owner }} has failed or was refused.
+          description: "'roleml watch {{ $labels.run }}' shows the reason."
+
+      # These are the limits of `roleml status --strict`. A new authority takes longer, since each site needs it.
+      - alert: RoleMLCertificateExpiring
+        expr: |
+          roleml_certificate_remaining_seconds < 14 * 86400
+          or roleml_certificate_remaining_seconds{holder=~"authority .*"} < 90 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The certificate of {{ $labels.holder }} expires soon.
+          description: "'roleml status' says how to renew it."

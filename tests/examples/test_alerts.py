@@ -1,0 +1,218 @@
+"""The alert rules of examples/prometheus, with Prometheus' own programs."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+import urllib.parse
+import urllib.request
+
+import pytest
+import yaml
+
+from roleml.cli.prometheus.hub_collector import HubCollector
+from roleml.hub.common.messages import Overview
+from tests.cli.test_prometheus_hub import invitation_of
+from tests.hub.world import ADMIN, study, world_on, write
+from tests.programs import ROOT, Program
+
+pytestmark = [pytest.mark.posix, pytest.mark.extra]
+
+RULES = ROOT / "examples/prometheus/alerts.yaml"
+RUN = 'run="7", owner="alice", name="heart"'
+DAY_S = 86400
+#: For each alert: series with a value for each minute, and the summaries of its alerts at some minutes.
+CASES = {
+    "a hub that is away for long": (
+        "RoleMLHubOffline",
+        {"roleml_hub_online": "1 0 1 1 0 0 0 0 1"},
+        {2: [], 5: [], 6: ["The hub does not answer."], 8: []},
+    ),
+    "an exporter that is gone": (
+        "RoleMLHubOffline",
+        {"roleml_hub_online": "1 1 stale"},
+        {3: [], 4: ["The hub does not answer."]},
+    ),
+    "one site of three": (
+        "RoleMLSiteOffline",
+        {
+            'roleml_hub_site_online{site="north"}': "1 0x7 1",
+            'roleml_hub_site_joined{site="north"}': "1x9",
+            'roleml_hub_site_online{site="south"}': "1x9",
+            'roleml_hub_site_joined{site="south"}': "1x9",
+            'roleml_hub_site_online{site="invited"}': "0x9",
+            'roleml_hub_site_joined{site="invited"}': "0x9",
+            'roleml_hub_sites{state="offline"}': "0 1x7 0",
+        },
+        {5: [], 6: ["The site north is offline."], 9: []},
+    ),
+    "a large fleet beside a small one": (
+        "RoleMLSiteOffline",
+        {
+            'roleml_hub_sites{state="offline", instance="large"}': "0 12x7 0",
+            'roleml_hub_sites{state="free", instance="large"}': "2000x9",
+            'roleml_hub_site_online{site="north", instance="small"}': "1x9",
+        },
+        {5: [], 6: ["Offline sites: 12."], 9: []},
+    ),
+    "a run without a new round": (
+        "RoleMLRunStalled",
+        {
+            f"roleml_hub_run_rounds_done{{{RUN}}}": "0+1x9 10x70 11",
+            f"roleml_hub_run_hanging{{{RUN}}}": "0x81",
+        },
+        {74: [], 75: ["Run 7 of alice makes no progress."], 81: []},
+    ),
+    "a run that hangs": (
+        "RoleMLRunStalled",
+        {f"roleml_hub_run_rounds_done{{{RUN}}}": "3x9", f"roleml_hub_run_hanging{{{RUN}}}": "0 1x7 0"},
+        {5: [], 6: ["Run 7 of alice makes no progress."], 9: []},
+    ),
+    "a run that has ended": (
+        "RoleMLRunStalled",
+        {f"roleml_hub_run_rounds_done{{{RUN}}}": "0+1x9 stale"},
+        {75: []},
+    ),
+    "a failure": (
+        "RoleMLRunFailed",
+        {f"roleml_hub_last_failure_timestamp_seconds{{{RUN}}}": "_ _ 100x70"},
+        {1: [], 2: ["Run 7 of alice has failed or was refused."], 62: []},
+    ),
+    "the certificate of the broker": (
+        "RoleMLCertificateExpiring",
+        {'roleml_certificate_remaining_seconds{holder="broker b:5671"}': f"{15 * DAY_S} {13 * DAY_S}"},
+        {0: [], 1: ["The certificate of broker b:5671 expires soon."]},
+    ),
+    "the certificate of an authority": (
+        "RoleMLCertificateExpiring",
+        {'roleml_certificate_remaining_seconds{holder="authority ca.pem"}': f"{91 * DAY_S} {89 * DAY_S}"},
+        {0: [], 1: ["The certificate of authority ca.pem expires soon."]},
+    ),
+}
+
+
+def installed(program):
+    return shutil.which(program) or pytest.fail(f"{program} is missing: make prometheus", pytrace=False)
+
+
+def promtool(*words):
+    done = subprocess.run([installed("promtool"), *words], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def rules():
+    (group,) = yaml.safe_load(RULES.read_text(encoding="utf-8"))["groups"]
+    return group["rules"]
+
+
+def test_the_rules_are_valid_and_each_has_a_case():
+    promtool("check", "rules", RULES)
+    assert {rule["alert"] for rule in rules()} == {alert for alert, _, _ in CASES.values()}
+
+
+def test_the_rules_name_only_metrics_that_the_exporter_has():
+    exported = {family.name for family in HubCollector(lambda: Overview("alice"), dict, 60).collect()}
+    assert set(re.findall(r"roleml_\w+", RULES.read_text(encoding="utf-8"))) <= exported
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_an_alert_begins_and_ends_in_time(tmp_path, case):
+    alert, series, summaries = CASES[case]
+    (rule,) = [each for each in rules() if each["alert"] == alert]
+    # promtool compares all labels of an alert. A label with its summary lets a query check only that.
+    rule["labels"] |= {"summary": rule["annotations"]["summary"]}
+    file = write(tmp_path / "rules.yaml", {"groups": [{"name": "test", "rules": [rule]}]})
+    checks = [
+        {
+            "expr": 'sum by (summary) (ALERTS{alertstate="firing"})',
+            "eval_time": f"{minute}m",
+            "exp_samples": [{"labels": f'{{summary="{text}"}}', "value": 1} for text in texts],
+        }
+        for minute, texts in summaries.items()
+    ]
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    test = {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
+    promtool("test", "rules", write(tmp_path / "test.yaml", {"rule_files": [str(file)], "tests": [test]}))
+
+
+class Prometheus:
+    """A Prometheus on a free port that scrapes one exporter each second. Its alerts fire after a second."""
+
+    def __init__(self, world, metrics_url):
+        folder = world.folder / "prometheus"
+        folder.mkdir()
+        hasty = [rule | {"for": "1s"} for rule in rules()]
+        write(folder / "alerts.yaml", {"groups": [{"name": "test", "rules": hasty}]})
+        target = urllib.parse.urlsplit(metrics_url).netloc
+        config = {
+            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+            "rule_files": ["alerts.yaml"],
+            "scrape_configs": [{"job_name": "roleml", "static_configs": [{"targets": [target]}]}],
+        }
+        command = [
+            installed("prometheus"),
+            f"--config.file={write(folder / 'prometheus.yaml', config)}",
+            f"--storage.tsdb.path={folder / 'data'}",
+            "--web.listen-address=127.0.0.1:0",
+        ]
+        log = folder / "log"
+        with log.open("wb") as file:
+            process = world.enter_context(subprocess.Popen(command, stdout=file, stderr=file))
+        world.callback(process.kill)
+        words = ("Listening on", "ready to receive")
+        world.until(lambda: process.poll() is not None or all(each in log.read_text() for each in words))
+        assert process.poll() is None, log.read_text()
+        self._address = re.search(r'Listening on" .*address=(\S+)', log.read_text())[1]
+
+    def query(self, expression):
+        """Return the labels and the value of each series."""
+        url = f"http://{self._address}/api/v1/query?{urllib.parse.urlencode({'query': expression})}"
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=60) as response:
+            found = json.load(response)["data"]["result"]
+        return [(each["metric"], float(each["value"][1])) for each in found]
+
+    def firing(self):
+        """Return the name and the site of each firing alert."""
+        alerts = self.query('ALERTS{alertstate="firing"}')
+        return [(labels["alertname"], labels.get("site")) for labels, _ in alerts]
+
+
+@pytest.mark.long
+@pytest.mark.broker
+@pytest.mark.cold_starts
+def test_prometheus_follows_a_run_and_alerts_while_a_site_or_the_hub_is_dead(
+    broker_node, broker_vhost, tmp_path
+):
+    with world_on(broker_node, broker_vhost, tmp_path, ["north", "south"]) as world:
+        world.start_all("hub", "north", "south")
+        exporter = Program(tmp_path, "roleml", "prometheus", invitation_of(world, ADMIN), "--port", "0")
+        prometheus = Prometheus(world, world.enter_context(exporter).line_with("/metrics"))
+        file = study(tmp_path, "heart", 2)
+        number = world.held(file)
+        run = f'{{run="{number}", owner="alice"}}'
+        world.until(lambda: prometheus.query(f"roleml_hub_run_rounds_done{run} == 2"))
+        scores = {labels["metric"]: score for labels, score in prometheus.query(f"roleml_hub_run_score{run}")}
+        assert scores
+        assert scores == world.client().view(number).metrics
+        world.until(lambda: not prometheus.firing())
+
+        world.end("south")
+        world.until(lambda: ("RoleMLSiteOffline", "south") in prometheus.firing())
+        assert ("RoleMLSiteOffline", "north") not in prometheus.firing()
+        world.start_all("south")
+        world.until(lambda: prometheus.query("roleml_hub_sites_online == 2") and not prometheus.firing())
+
+        file.with_suffix(".gate").unlink()
+        assert world.ended(number).state == "finished"
+        world.until(lambda: prometheus.query('roleml_hub_runs{state="finished"} == 1'))
+        assert not prometheus.query(run)
+
+        world.end("hub")
+        world.until(lambda: prometheus.firing() == [("RoleMLHubOffline", None)])
+        world.start_all("hub")
+        world.until(lambda: prometheus.query("roleml_hub_sites_online == 2") and not prometheus.firing())
+
+        assert world.ended(world.submit(file, signed=False)).state == "refused"
+        world.until(lambda: prometheus.firing() == [("RoleMLRunFailed", None)])
