@@ -7,7 +7,7 @@
 #   make test-brokers ROLEML_TEST_BROKERS="/srv/rabbitmq-4.3 amqp://user:password@host"
 #
 # The tests need RabbitMQ: tests/broker/fixtures.py describes how to choose one. `make test` installs Debian's, a
-# browser, bubblewrap, and Node.js. `make unit` and `make test-code` need none of them.
+# browser, bubblewrap, Prometheus and Node.js. `make unit` and `make test-code` need none of them.
 #
 # `make test` installs torch. Its default wheel on Linux contains CUDA (gigabytes). For the small CPU build, set
 # PIP_EXTRA_INDEX_URL to PyTorch's CPU index.
@@ -26,6 +26,8 @@ TESTS    := tests/shared tests/messaging tests/core tests/library --ignore=tests
 UNIT     := --hypothesis-profile quick -m "not broker and not slow and not extra and not long" --cold-starts
 # The folder of Wine and of CPython for Windows.
 WINDOWS  ?= .venv-windows
+# The folder of etcd, kubectl and Kubernetes' API server.
+KUBERNETES ?= .venv-kubernetes
 # What runs with other versions than the pinned ones.
 PART     := tests/messaging tests/broker tests/library
 NEWEST_PYTHON ?= python3.15
@@ -40,7 +42,7 @@ BIN      := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit check test test-code test-system test-long test-gpu test-windows combinations mutants test-newest test-newest-python test-oldest test-part test-brokers update release faults histories soak compose fuzz broker browser bubblewrap node lint lint-node format examples bench papers docs notebook schema clean
+.PHONY: help demo unit check test test-code test-system test-long test-gpu test-windows combinations mutants test-newest test-newest-python test-oldest test-part test-brokers update release faults histories soak compose kubernetes fuzz broker browser bubblewrap prometheus node lint lint-node format examples bench papers docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -56,10 +58,10 @@ unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or t
 test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also with torch
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not system and not long" $(ARGS)
 
-test-system: $(VENV)/.compiled broker browser bubblewrap node ## the tests that start brokers, programs or a browser
+test-system: $(VENV)/.compiled broker browser bubblewrap prometheus node ## the tests that start brokers, programs or a browser
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "system and not long" $(ARGS)
 
-test-long: $(VENV)/.compiled broker browser bubblewrap node ## weekly, and before a release: long scenarios, the further rows of large matrices, and older releases (25 to 50 minutes)
+test-long: $(VENV)/.compiled broker browser bubblewrap prometheus node ## weekly, and before a release: long scenarios, the further rows of large matrices, and older releases (25 to 50 minutes)
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m long $(ARGS)
 
 # The linters run beside pytest. If one of the two fails, the other still runs. The output of the linters comes last, and
@@ -72,11 +74,11 @@ wait $$! || { cat $(VENV)/lint.log; exit 1; }; echo "make lint has passed"; exit
 endef
 
 # tests/durations.py chooses the tests.
-check: $(VENV)/.dev broker browser bubblewrap node ## before a push: lint, the light test files, and the key tests of the others (17 minutes)
+check: $(VENV)/.dev broker browser bubblewrap prometheus node ## before a push: lint, the light test files, and the key tests of the others (17 minutes)
 	$(call lint_and_test,--check)
 
 # Both kinds of tests share one run of pytest, so that some compute while others wait.
-test: $(VENV)/.dev broker browser bubblewrap node ## test-code, test-system and lint (an hour)
+test: $(VENV)/.dev broker browser bubblewrap prometheus node ## test-code, test-system and lint (an hour)
 	$(call lint_and_test)
 
 # After an installation, each process of the tests would compile the same packages. The tests report any errors.
@@ -163,6 +165,15 @@ compose: $(VENV)/.dev ## in Docker: the demo while its clients come and go, then
 	$(BIN)/python -m tests.compose.churn
 	$(BIN)/python -m tests.compose.standing
 
+kubernetes: $(VENV)/.dev $(KUBERNETES)/.ready ## on Linux: let a real API server check examples/kubernetes, without a cluster (needs micromamba)
+	ROLEML_TEST_KUBERNETES=$(KUBERNETES)/bin $(BIN)/python -m pytest tests/kubernetes/api_server_checks.py $(ARGS)
+
+$(KUBERNETES)/.ready:
+	@command -v micromamba >/dev/null || { echo "this needs micromamba: see https://mamba.readthedocs.io"; exit 1; }
+	micromamba create --yes --quiet --prefix $(abspath $(@D)) --override-channels --channel conda-forge \
+	  kubernetes-server=1.34 kubernetes-client=1.34 etcd
+	@touch $@
+
 fuzz: $(VENV)/.dev $(VENV)/.fuzz ## coverage-guided fuzzing of all decoders (three minutes, or ARGS="--seconds 60 header")
 	$(BIN)/python -m tests.fuzz.run $(ARGS)
 
@@ -175,6 +186,9 @@ browser: | broker ## install Debian's chromium for the tests of web pages, if th
 
 bubblewrap: | browser ## install Debian's bubblewrap for the tests of the sandbox, if there is none (needs root)
 	@tests/install-bubblewrap.sh || true
+
+prometheus: | bubblewrap ## install Debian's Prometheus without its service for the tests of alerts, if there is none (needs root)
+	@tests/install-prometheus.sh || true
 
 node: ## install Debian's Node.js if there is none (needs root), and the packages of examples/node and examples/onnx
 	@tests/install-node.sh || true
@@ -226,7 +240,7 @@ schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, e
 	$(BIN)/python docs/tools/generate.py
 
 clean: ## delete .venv, caches and build output, but not runs/
-	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest .venv-python .venv-oldest $(WINDOWS) build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants examples/*/node_modules
+	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest .venv-python .venv-oldest $(WINDOWS) $(KUBERNETES) build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants examples/*/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A stamp per set of packages: a second run finds it newer than the versions and starts at once. The build backend
