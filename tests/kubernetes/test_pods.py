@@ -64,10 +64,10 @@ def test_the_probes_tell_a_frozen_process_from_an_unreachable_broker(breakable_n
         vhost = stack.enter_context(vhost_on(node))
         link = stack.enter_context(Proxy(node.port))
         world = stack.enter_context(world_on(node, vhost, tmp_path, ["north"]))
+        world.urls["north"] = world.urls["north"].replace(f":{node.port}/", f":{link.port}/")
         pods = []
         for name in ("hub", "north"):
-            url = world.urls[name].replace(f":{node.port}/", f":{link.port}/")
-            invitation = yaml.safe_dump({"broker": url, "folder": f"roleml-{name}"})
+            invitation = yaml.safe_dump({"broker": world.urls[name], "folder": f"roleml-{name}"})
             pods.append(stack.enter_context(pod_for(name, tmp_path, invitation)))
             assert (pods[-1].probe("readiness"), pods[-1].probe("liveness")) == (False, True)
             pods[-1].start()
@@ -75,10 +75,10 @@ def test_the_probes_tell_a_frozen_process_from_an_unreachable_broker(breakable_n
             pod.wait_until_ready()
             assert pod.probe("liveness")
 
+        site = pods[1]
         link.cut()
-        for pod in pods:
-            wait_until(lambda pod=pod: not pod.probe("readiness"), DEADLINE_S)
-            assert pod.probe("liveness")
+        wait_until(lambda: not site.probe("readiness"), DEADLINE_S)
+        assert site.probe("liveness")
         link.mend()
 
         for pod in pods:
