@@ -188,8 +188,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             root.exit(2, root.format_help())
         options = root.parse_args(words)
         options.words_given = list(map(without_passwords, words))  # they are shown in the next steps
-        is_own_process = arguments is None
-        if is_own_process and options.command in _WITH_LONG_IMPORTS:
+        options.is_own_process = arguments is None
+        if options.is_own_process and options.command in _WITH_LONG_IMPORTS:
             with postponing_full_collections():
                 return _run(options)
         return _run(options)

@@ -29,7 +29,11 @@ from roleml.hosting.processes import broker_of
 from roleml.hosting.ready_file import prepare_ready_file
 from roleml.monitoring.backlog import RunTasks
 from roleml.shared.importing import importing_from
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.usage import CommandError
+
+#: After `--stop-timeout`, the time for the rest of a stop, such as the goodbye to the broker.
+LAST_STEPS_S = 5.0
 
 DESCRIPTION = """\
 Run one actor in this process. It runs until Ctrl-C, SIGTERM, or an actor that manages it stops it. The first
@@ -93,6 +97,9 @@ def run(arguments: argparse.Namespace) -> int:
         launch = launch.changed(name=arguments.name.replace("{host}", host_name()))
     launch = replace(launch, stop_timeout_s=arguments.stop_timeout)
     require_viztracer(launch.profiling)
+    if arguments.is_own_process:
+        stop_limit.limit_s = arguments.stop_timeout + LAST_STEPS_S
+        stop_limit.watch()
     try:
         # a single actor is a service, so it handles the tasks that wait for it
         RunTasks([(launch.config, broker_of(launch))], say, keep=True).begin()

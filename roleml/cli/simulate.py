@@ -14,11 +14,15 @@ from roleml.hosting.foreground import NO_BROKER, ending, tell
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.output import fitted, print_path, streams_are_merged
 from roleml.shared.shell import join_words
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.simulation import Experiment
 
+
+#: After a signal, the process ends if one step of its stop takes this long. Handlers get 8 s at most.
+STOP_STEP_S = 12.0
 
 DESCRIPTION = """\
 Run a complete application on this machine: start all actors of a run configuration, deploy their roles, and
@@ -211,6 +215,10 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     from roleml.runs.folder import PAGE
 
     broker, hint = _broker(arguments.broker)
+    if arguments.is_own_process:
+        stop_limit.limit_s = STOP_STEP_S
+        if experiment.workers == 1 and not experiment.has_auto_workers:  # a thread would forbid their forks
+            stop_limit.watch()
     with StopSignals() as signals:
         front_end = CommandFrontEnd(arguments, broker, signals)
         try:

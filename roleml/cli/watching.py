@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from roleml.runs.folder import RUNS, TRACKERS, new_run_folder
+from roleml.shared.stop_limit import stop_limit
 
 if TYPE_CHECKING:
     from roleml.library.recorder.progress import OnProgress
@@ -106,6 +107,7 @@ def watching(arguments: argparse.Namespace, folder: Path | None) -> Iterator[OnP
 def write_report(folder: Path | None) -> None:
     """Write the report of a run that was recorded in `folder`, and print its path."""
     if folder is not None:
-        from roleml.runs.report.page import write
+        with stop_limit.paused():
+            from roleml.runs.report.page import write
 
-        print(write(folder), file=sys.stderr)
+            print(write(folder), file=sys.stderr)

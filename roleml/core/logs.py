@@ -14,8 +14,9 @@ from functools import cache
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
 from typing import Literal
+from weakref import WeakSet
 
-from roleml.core.context import Context, ambient_context
+from roleml.core.context import Context, Relationships, ambient_context
 from roleml.shared.files_in_use import is_in_use
 from roleml.shared.printable import encodable, printable
 from roleml.shared.suggestions import did_you_mean
@@ -139,8 +140,29 @@ def _formatter(console_type: str, log_format: str, *, is_console: bool = False) 
     return _TextFormatter(_FORMATS[console_type], is_console=is_console)
 
 
+#: The relationships of the actors that were killed. They stand for their contexts, which are plain tuples.
+_killed: WeakSet[Relationships] = WeakSet()
+
+
+def mark_killed(ctx: Context, is_killed: bool = True) -> None:
+    """Keep all that an actor's threads still do out of the log, since a killed process would have none."""
+    if is_killed:
+        _killed.add(ctx.relationships)
+    else:
+        _killed.discard(ctx.relationships)
+
+
+def runs_in_killed_actor() -> bool:
+    """Return True if the calling code belongs to an actor of `mark_killed`."""
+    context = ambient_context.get()
+    return context is not None and context.relationships in _killed
+
+
 class Sink(logging.Handler):
     """A handler that influences the level of the `roleml` loggers: see `let_pass`."""
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        return not runs_in_killed_actor() and super().handle(record)
 
     @property
     def wanted_level(self) -> int:

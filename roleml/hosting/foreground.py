@@ -24,6 +24,7 @@ from roleml.shared.extras import install_command, missing_extra
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.output import print_error
 from roleml.shared.printable import printable
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.system_errors import explain, require_writable
 from roleml.shared.usage import INTERRUPTED, CommandError, notes
 from roleml.shared.waiting import Milestone
@@ -247,7 +248,8 @@ def profiled(name: str, profiling: Profiling | None) -> Iterator[None]:
         yield
     finally:
         tracer.stop()
-        tracer.save(str(profiling.folder / f"profiler-{name}.json"))
+        with stop_limit.paused():
+            tracer.save(str(profiling.folder / f"profiler-{name}.json"))
 
 
 def require_viztracer(profiling: Profiling | None) -> None:

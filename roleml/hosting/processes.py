@@ -57,7 +57,7 @@ from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.signals import SIGKILL, signal_main_thread, signal_name
 from roleml.shared.usage import CommandError, notes
-from roleml.shared.waiting import LOOK_S
+from roleml.shared.waiting import Milestone
 
 if TYPE_CHECKING:
     from roleml.core.actor.actor import BaseActor
@@ -335,6 +335,10 @@ def serve(launch: Launch, control: Connection, output: Connection) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     close_in_forks(control)
     redirect(output)
+    told_to_start = Milestone()
+    threading.Thread(
+        target=follow_parent, args=(control, told_to_start), name="roleml-parent", daemon=True
+    ).start()
     built: list[BaseActor] = []
 
     def build() -> BaseActor:
@@ -345,7 +349,7 @@ def serve(launch: Launch, control: Connection, output: Connection) -> None:
         with importing_from([launch.source]), profiled(launch.name, launch.profiling):
             code = run_gracefully(
                 build,
-                lambda actor, signals: obey(actor, control, signals),
+                lambda actor, signals: obey(actor, control, told_to_start, signals),
                 StopSignals(numbers=(signal.SIGTERM,)),
                 launch.stop_timeout_s,
             )
@@ -370,8 +374,8 @@ def redirect(output: Connection) -> None:
     sys.stderr = open(2, "w", buffering=1, encoding="utf-8", errors="replace", closefd=False)  # noqa: SIM115
 
 
-def obey(actor: BaseActor, control: Connection, signals: StopSignals) -> None:
-    """Start the actor when the parent says so. Return when it is stopped, or the parent has ended."""
+def obey(actor: BaseActor, control: Connection, told_to_start: Milestone, signals: StopSignals) -> None:
+    """Start the actor when the parent says so. Return when it is stopped."""
     lock = threading.Lock()
 
     def tell(word: str, value: int | Sequence[str] = 0) -> None:
@@ -379,14 +383,8 @@ def obey(actor: BaseActor, control: Connection, signals: StopSignals) -> None:
             control.send((word, value))
 
     tell("built")
-    try:
-        while not control.poll(LOOK_S):  # on Windows, SIGTERM does not end a wait
-            pass
-        control.recv()
-    except (EOFError, BrokenPipeError):
-        return
+    told_to_start.wait()
     runnables = when_all_returned(actor, lambda failures: tell("done", len(failures)))
-    threading.Thread(target=follow_parent, args=(control,), name="roleml-parent", daemon=True).start()
     with signals.postponed():
         start(actor, signals)
         tell("started", runnables)
@@ -403,13 +401,15 @@ def _unwritten(actor: BaseActor) -> list[str]:
     return unwritten(actor)
 
 
-def follow_parent(control: Connection) -> None:
-    """Wait until the parent has ended, which closes the connection. Then end this process as well.
+def follow_parent(control: Connection, told_to_start: Milestone) -> None:
+    """Pass on the parent's command to start. When its end closes the connection, end this process as well.
 
     The actor is asked to stop first. This may fail if the broker is also gone, because a handler may wait for
     an answer that never arrives. Since no parent could then end the process, it ends itself after a timeout.
     """
     with contextlib.suppress(EOFError, OSError):
+        control.recv()
+        told_to_start.reach()
         control.recv()
     signal_main_thread(signal.SIGTERM)
     threading.Event().wait(STOP_TIMEOUT_S)

@@ -5,6 +5,7 @@
 - `spool.py` keeps large messages and models on disk.
 - `signatures.py` reads signatures and annotations, also those that Python cannot evaluate.
 - `forks.py` resets the state that a forked child must not inherit.
+- `stop_limit.py` ends a command whose stop takes too long, and `orphan_guard.py` the children of a dead one.
 
 These modules hide the differences between operating systems:
 

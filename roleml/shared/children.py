@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, Pipe
 from multiprocessing.context import BaseContext
 from pathlib import Path
@@ -23,6 +24,7 @@ from typing import Any
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.process_tree import is_running, kill_group
 from roleml.shared.signals import SIGKILL
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.system_errors import explain
 
 if sys.platform == "win32":
@@ -177,8 +179,7 @@ class Children:
         """Call `function(control, output)` in a process of `multiprocessing`.
 
         `control` carries messages in both directions, and `output` plain bytes: see `output_descriptor`.
-        On Windows, and outside of the main thread, this cannot shield the process from Ctrl-C: the function
-        should ignore SIGINT.
+        On Windows, this cannot shield the process from Ctrl-C: the function should ignore SIGINT.
         """
         with self._starting(name) as (ours, theirs):
             control, its_control = _entered(Pipe(), ours, theirs)
@@ -189,6 +190,7 @@ class Children:
                 function = group.target(function)
                 new_child = partial(_WindowsChild, group)
             else:
+                function = partial(_ignoring_ctrl_c, function)
                 new_child = Child
             process = context.Process(  # type: ignore[attr-defined]  # only its subclasses declare Process
                 target=function, args=(its_control, its_output), name=process_name
@@ -197,9 +199,11 @@ class Children:
                 process.start()
                 group.add(process.pid)
             else:
-                if threading.current_thread() is threading.main_thread():  # the process inherits this
-                    handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
-                    theirs.callback(signal.signal, signal.SIGINT, handler)
+                if context.get_start_method() == "spawn":
+                    resource_tracker.ensure_running()  # its start would unblock the signal
+                # The process inherits this. If the signal were ignored instead, this process could miss it.
+                blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+                theirs.callback(signal.pthread_sigmask, signal.SIG_SETMASK, blocked)
                 process.start()
             readers: dict[Connection, Callable[[], bool]] = {
                 output: partial(_read_output, output, on_output),
@@ -253,7 +257,9 @@ class Children:
             for timeout_s in timeouts_s:
                 for child in self.running:
                     child.send_signal(signal.SIGTERM)
-                if not self.wait_for(lambda: not self.running, timeout_s):
+                with stop_limit.paused():
+                    have_ended = self.wait_for(lambda: not self.running, timeout_s)
+                if not have_ended:
                     names = ", ".join(child.name for child in self.running)
                     report(f"terminating {names}: still running after {timeout_s:g} s")
         finally:
@@ -305,6 +311,13 @@ class Children:
                 watching = self._watching = bool(self.running)
             with contextlib.suppress(RuntimeError):  # nobody has taken the last news
                 self._news.release()
+
+
+def _ignoring_ctrl_c(function: Callable[..., object], *arguments: object) -> None:
+    """Call the function of a new process, which has started with SIGINT blocked."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
+    function(*arguments)
 
 
 @contextlib.contextmanager

@@ -8,6 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
+from roleml.shared.deadline import Deadline
+from roleml.shared.waiting import LOOK_S, poll_s
+
 logger = logging.getLogger("roleml.turns")
 
 #: the turns that this call chain holds, to detect a turn that waits for itself rather than another thread
@@ -29,8 +32,8 @@ class Turns:
         self._current: threading.Lock | None = None
 
     @contextmanager
-    def take(self) -> Iterator[None]:
-        """Wait for a turn, and hold it for the block.
+    def take(self, deadline: Deadline | None = None) -> Iterator[bool]:
+        """Wait for a turn, and hold it for the block. Yields False, without a turn, after the deadline.
 
         Raises:
             RuntimeError: the calling code already holds the turn, so it would wait for itself.
@@ -38,10 +41,12 @@ class Turns:
         over = threading.Lock()
         over.acquire()
         while (other := self._claim(over)) is not None:
-            self._wait_for(other)
+            if not self._wait_for(other, deadline):
+                yield False
+                return
         token = _held.set((*_held.get(), over))
         try:
-            yield
+            yield True
         finally:
             _held.reset(token)
             with self._lock:
@@ -61,11 +66,20 @@ class Turns:
             self._current = over
             return None
 
-    def _wait_for(self, other: threading.Lock) -> None:
+    def _wait_for(self, other: threading.Lock, deadline: Deadline | None) -> bool:
         if other in _held.get():
             raise RuntimeError(f"{self._work} needs its own result: it was started again from within")
+        if deadline is not None:
+            # another thread may shorten the deadline
+            while not other.acquire(timeout=min(poll_s(LOOK_S), deadline.next_wait_s())):
+                if deadline.exhausted:
+                    return False
+                deadline.report(logger, "%s: waiting for another thread", self._work)
+            other.release()
+            return True
         waited_s = 0.0
         while not other.acquire(timeout=self._report_every_s):
             waited_s += self._report_every_s
             logger.warning("%s: waiting for another thread, for %.0f s", self._work, waited_s)
         other.release()  # for the next thread that waits
+        return True

@@ -263,6 +263,10 @@ class ElasticPool:
         limit = self._limit
         return limit is not None and len(self._computing) > limit
 
+    def threads_before_queue(self) -> list[threading.Thread | None]:
+        """Return the threads whose jobs count for the limit, if any job is queued. A new one may be None."""
+        return [worker.thread for worker in self._computing.copy()] if self._queued else []
+
     def submit(self, job: Work) -> None:
         """Run a job at once."""
         with self._lock:

@@ -119,6 +119,11 @@ def handle_signal(
     return signal.signal(number, _ParentHandler(handler, signal.getsignal(number), is_ignored_by_children))
 
 
+def is_handled_by_roleml(number: int) -> bool:
+    """Return True if the current handler of a signal was set by `handle_signal`."""
+    return isinstance(signal.getsignal(number), _ParentHandler)
+
+
 def warn_once_among_siblings(logger: logging.Logger, text: str) -> None:
     """Log a warning in a forked child, unless a sibling has. A loader forks anew for each epoch."""
     if _warnings_of_siblings is not None:

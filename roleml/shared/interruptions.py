@@ -16,6 +16,7 @@ from typing import Any
 
 from roleml.shared import forks
 from roleml.shared.signals import break_as_interrupt, receive_parent_signals, signal_main_thread
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.waiting import is_clock_virtual
 
 #: The pause before a signal is repeated that arrived where an exception would be lost.
@@ -103,6 +104,7 @@ class StopSignals:
             self._again(number)
             return
         self.received = number
+        stop_limit.begin(number)
         if self._raises:
             _raise_in_main_thread(Interruption(number))
 
@@ -130,7 +132,8 @@ def _is_swallowing(frame: FrameType | None) -> bool:
 
 def leave_at_once(number: int) -> None:
     """End the process without waiting for anything."""
-    os.write(2, b"interrupted again: leaving at once\n")
+    with contextlib.suppress(OSError):  # the terminal or the parent is gone
+        os.write(2, b"interrupted again: leaving at once\n")
     os._exit(128 + number)
 
 

@@ -12,6 +12,7 @@ from roleml.experiments.validation import require_closed
 from roleml.library.models.elements import is_instance_by_name
 from roleml.runs.report.page import write_page
 from roleml.runs.run import Run
+from roleml.shared.stop_limit import stop_limit
 from roleml.simulation.virtual.caller import require_clock, suggestion
 from roleml.simulation.worker_processes.starting import starting_workers_early
 
@@ -64,9 +65,10 @@ class FrontEnd(ABC, Generic[S]):
             silenced = nullcontext() if self.quiet else summaries.told()
             with self.run or nullcontext(), silenced, _keeping_on_disk(summaries.model):
                 outcome = self.launch(experiment)
-        summaries.store_notes(outcome)
-        if outcome.run is not None:
-            write_page(outcome.stored)
+        with stop_limit.paused():
+            summaries.store_notes(outcome)
+            if outcome.run is not None:
+                write_page(outcome.stored)
         return summaries, outcome
 
     @abstractmethod

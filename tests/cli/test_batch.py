@@ -349,7 +349,7 @@ processes.STOP_TIMEOUT_S = 0.2
 signal.signal(signal.SIGTERM, signal.SIG_IGN)  # as if the actor could not stop
 parent, control = multiprocessing.Pipe()
 parent.close()
-processes.follow_parent(control)
+processes.follow_parent(control, processes.Milestone())
 """
 
 

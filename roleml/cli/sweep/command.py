@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from roleml.cli.command import at_least, can_plot, require_plots, setting
 from roleml.cli.compare.command import add_output, check_output, show
 from roleml.cli.launch import chosen_broker
+from roleml.cli.observer import stop_signals
 from roleml.cli.simulate import add_clock, add_start_times, add_strict
 from roleml.cli.watching import add_tracking
 from roleml.runs.folder import CODE, LOG, RUNS, holds_run
@@ -176,7 +177,7 @@ def run(arguments: argparse.Namespace) -> int:
     if len(open_runs) < len(runs):
         say(f"{len(runs) - len(open_runs)} of {len(runs)} runs are complete already; --again repeats them")
     failed: list[PlannedRun] = []
-    with StopSignals() as signals:
+    with stop_signals() as signals:
         try:
             carry_out(open_runs, arguments.jobs, signals, early, failed.append, launcher)
         except Interruption as interruption:

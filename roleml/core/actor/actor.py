@@ -23,6 +23,7 @@ from roleml.core.actor.shutdown import LAST_MOMENT_S, Shutdown
 from roleml.core.actor.starting import MemberWait
 from roleml.core.context import ActorProfile, Context, RoleInstanceID, as_instance, check_name
 from roleml.core.executions import executions_here
+from roleml.core.logs import mark_killed
 from roleml.core.role.base import Role
 from roleml.core.role.elements import ElementImplementation
 from roleml.core.role.types import Message, TaskInvocation
@@ -106,6 +107,7 @@ class BaseActor:
         require_unchanged_threads()
         check_name("actor", owner_of(context.profile.name))
         self.ctx = context
+        mark_killed(context, False)  # a killed actor may have had it before
         self.logger = logging.getLogger("roleml.actor")
         self.management_lock = threading.RLock()
         self.passes_on_log = log_remote
@@ -295,7 +297,7 @@ class BaseActor:
                 self._parts.event_sources.remove_role(name)
                 self._parts.events.remove_role(name)
             if not self._shutdown.killed:
-                self._parts.elements.finalize(name)
+                self._parts.elements.finalize(name, self._shutdown.deadline)
 
     def _role_terminated(self, name: str, old: Status) -> None:
         self._parts.roles.pop(name, None)
@@ -493,14 +495,15 @@ class BaseActor:
     def kill(self) -> None:
         """End this actor as if its process had been killed. For simulations and tests.
 
-        Pending requests to this actor get no reply. It no longer writes checkpoints or elements, and its
-        calls fail. A thread cannot be killed, but handlers of tasks stop at their next step
+        Pending requests to this actor get no reply. It no longer writes checkpoints, elements or its log, and
+        its calls fail. A thread cannot be killed, but handlers of tasks stop at their next step
         (`rml.check_cancelled`), and ``stop()`` of its `Runnable` roles is called.
 
         Raises:
             StatusError: the caller is a handler of this actor.
         """
         self._shutdown.killed = True
+        mark_killed(self.ctx)
         self._parts.failures.close()
         self._parts.checkpoints.close()
         self._mailbox.server.abandon()

@@ -24,8 +24,11 @@ from roleml.core.role.elements import (
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Stateful
 from roleml.messaging.cancellation import current_cancellation
+from roleml.shared.deadline import Deadline
 from roleml.shared.exclusive import Turns
+from roleml.shared.executors import shared_pool
 from roleml.shared.forks import renew_locks
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.system_errors import explain, is_disk_full
 from roleml.shared.types import type_name
@@ -140,13 +143,19 @@ class ElementInstance(Generic[T]):
         with self._turns.take():
             self._destruct(self._holder.replace(None))
 
-    def retire(self) -> None:
+    def retire(self, deadline: Deadline | None = None) -> None:
         """Destruct the object at the end of its role.
+
+        If another thread still constructs the object at the deadline, it is destructed later.
 
         A task that outlasts the role cannot construct another object, if that would need the destructor too.
         """
         self._is_retired = self._options.destructor is not None
-        self.reset()
+        with self._turns.take(deadline) as has_turn:
+            if has_turn:
+                self._destruct(self._holder.replace(None))
+            elif self._options.destructor is not None:
+                shared_pool().submit(self.reset)
 
     def release(self) -> None:
         """Forget the last object of a factory, unless a destructor or a serializer still needs it."""
@@ -446,10 +455,11 @@ class Elements:
         states = {element_name: instance.state_dict() for element_name, instance in instances.items()}
         return {element_name: state for element_name, state in states.items() if state}
 
-    def finalize(self, name: str) -> None:
+    def finalize(self, name: str, deadline: Deadline | None = None) -> None:
         """Remove the role `name`, after writing its elements to their destinations and destructing them.
 
-        Failures are logged, and do not affect the other elements. See :meth:`unwritten`.
+        Failures are logged, and do not affect the other elements. See :meth:`unwritten`. The deadline
+        ends the wait for constructors in other threads.
         """
         with self._lock:
             self._roles.pop(name, None)
@@ -457,11 +467,12 @@ class Elements:
             self._unwritten |= {each.name: _NOT_ENDED for each in instances.values() if each.saves_at_end}
         for instance in instances.values():
             if instance.saves_at_end:
-                failure = self._attempt("serialized", instance, instance.serialize)
+                with stop_limit.paused():
+                    failure = self._attempt("serialized", instance, instance.serialize)
                 with self._lock:
                     self._unwritten.pop(instance.name, None)
                     self._unwritten |= {instance.name: failure} if failure else {}
-            self._attempt("destructed", instance, instance.retire)
+            self._attempt("destructed", instance, partial(instance.retire, deadline))
 
     def unwritten(self) -> dict[str, str]:
         """Return the elements that have a destination and are not written to it, each with the reason."""

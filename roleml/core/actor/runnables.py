@@ -11,6 +11,7 @@ from typing import Any
 from roleml.core.actor.failures import Failures
 from roleml.core.actor.handler_stats import MOST_CHARACTERS, HandlerStats
 from roleml.core.context import Context
+from roleml.core.logs import runs_in_killed_actor
 from roleml.core.role.base import Role
 from roleml.core.role.channels import reject_deferred_result
 from roleml.core.role.exceptions import HandlerError
@@ -73,7 +74,8 @@ class Runnables:
                 failure = error if error.code else None
             except BaseException as error:  # such as a failed check of pytest, or a cancellation of asyncio
                 failure = error
-                if self._mailbox.is_released(name) and isinstance(error, HandlerError):
+                is_aborted = self._mailbox.is_released(name) and isinstance(error, HandlerError)
+                if is_aborted or runs_in_killed_actor():
                     logger.info("run() of role %s ended: %s", name, error)
                 else:
                     who = f"{self._ctx.profile.name}/{name}"
@@ -139,7 +141,7 @@ class Runnables:
             while thread.is_alive() and not deadline.exhausted:
                 thread.join(min(LOOK_S, deadline.next_wait_s()))
                 deadline.report(logger, "waiting for run() of role %s", name)
-        if thread.is_alive():
+        if thread.is_alive() and not runs_in_killed_actor():
             logger.warning("run() of role %s is still running; stopping the actor without it", name)
         return not thread.is_alive()
 

@@ -23,6 +23,7 @@ from roleml.library.recorder.logs import LogFile, LogLine
 from roleml.library.recorder.progress import OnProgress, Tracker
 from roleml.library.recorder.writers import DEFAULT_FORMATS, Writers
 from roleml.shared.replacing import replace_text
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.system_errors import explain, is_disk_full, require_writable
 
 logger = logging.getLogger("roleml.recorder")
@@ -105,7 +106,7 @@ class Record:
         try:
             self.stop_watching()
         finally:
-            with self._lock, ExitStack() as files:
+            with stop_limit.paused(), self._lock, ExitStack() as files:
                 self._closed = True
                 files.callback(self._writers.close)
                 files.callback(self._log.close)

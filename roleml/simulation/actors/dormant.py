@@ -101,18 +101,23 @@ class DormantActors:
         with self._lock:
             if name in self.waiting:
                 contextvars.Context().run(self._build_and_start, name)  # not as a part of the sender's task
-                del self.waiting[name]  # only now: other senders wait until it is in service
+                self.waiting.pop(name, None)  # only now: other senders wait until it is in service
 
-    def close(self) -> None:
-        """Wake no more actors."""
-        with self._lock:
-            self.waiting = {}
+    def close(self, timeout_s: float) -> None:
+        """Wake no more actors. One that takes longer than the timeout to build does not start."""
+        has_lock = self._lock.acquire(timeout=timeout_s)
+        self.waiting = {}
+        if has_lock:
+            self._lock.release()
 
     def _build_and_start(self, name: str) -> None:
         """Build and start a dormant actor. An error is logged, not raised."""
         starting.set(True)
         try:
             process = self.woken[name] = self._make(name, self._first[self.waiting[name]])
+            if name not in self.waiting:  # `close` has given up waiting for it
+                process.actor.kill()
+                return
             with process.actor.ctx.activate():
                 process.start()
         except Exception:  # the sender learns that it cannot reach this actor

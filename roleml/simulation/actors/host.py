@@ -39,6 +39,7 @@ from roleml.shared.forks import avoid_inherited_threads
 from roleml.shared.interfaces import Runnable
 from roleml.shared.resources import own_bytes
 from roleml.shared.running_passes import all_passes
+from roleml.shared.stop_limit import stop_limit
 from roleml.simulation.actors.dormant import DormantActors
 from roleml.simulation.actors.feed import Feed, Logged
 from roleml.simulation.actors.idle_models import IdleModels
@@ -302,14 +303,15 @@ class Host:
         def stop(process: SimulatedProcess) -> None:
             """Stop one actor within the rest of the shared timeout."""
             process.stop(max(least_s, end_s - time.monotonic()))
+            stop_limit.renew()
 
         def stop_woken() -> None:
             """Wake no more dormant actors, and stop those that were woken."""
-            self._dormant.close()
+            self._dormant.close(max(least_s, end_s - time.monotonic()))
             if (broker := broker_at(self._broker)).dormant is self._dormant:
                 broker.dormant = None
             with contextlib.ExitStack() as woken:
-                for process in self._dormant.woken.values():
+                for process in list(self._dormant.woken.values()):
                     woken.callback(stop, process)
 
         first = next(iter(self._dormant_names.values()), None)

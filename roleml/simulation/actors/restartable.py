@@ -178,9 +178,12 @@ class SimulatedProcess:
         self._schedule(now_s if begin_s > now_s else end_s, self._crash)
 
     def stop(self, timeout_s: float) -> None:
-        """Stop the actor permanently."""
-        with self._lock:
-            self._stopped = True
+        """Stop the actor permanently. A restart that takes longer than the timeout is abandoned."""
+        self._stopped = True
+        if self._lock.acquire(timeout=timeout_s):
+            self._lock.release()
+        else:
+            timeout_s = 0.0
         with self.actor.ctx.activate():
             self.actor.stop(timeout_s)
         if self.group is not None:
@@ -234,6 +237,10 @@ class SimulatedProcess:
         self._earlier_failures = self.failures()
         with _preserving_process_state():
             self.actor = self._build_actor({**self._config, "resume": resume})
+            if self._stopped:  # `stop` may have given up waiting for the new actor
+                self.actor.kill()
+                self._restarts.put(False)
+                return
             require_whole_models(self.actor)
             with self.actor.ctx.activate():
                 self.actor.start()

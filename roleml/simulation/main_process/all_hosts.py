@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import chain, groupby
 from tempfile import TemporaryDirectory
@@ -35,6 +35,7 @@ from roleml.library.recorder.record import SURVEY_S, Record
 from roleml.messaging.stats import Sent
 from roleml.monitoring.backlog import RunTasks
 from roleml.shared.running_passes import PassState
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.tracebacks import add_frames
 from roleml.shared.waiting import first_result
 from roleml.simulation.actors.dormant import choose_dormant
@@ -161,6 +162,7 @@ class Hosts:
             if self._local_shares:
                 self._stack.enter_context(_shared_data())
                 self._add_local_workers()
+            stop_limit.watch()  # its thread would have kept the workers from being forked
             if self._remote_shares:
                 self._add_remote_workers()
             self._connect_feeds()
@@ -484,7 +486,8 @@ class Hosts:
 
     def _await_stop(self, worker: BaseWorker, answer: Answer, *, failed: bool) -> None:
         """Wait until a worker has stopped, and keep its last warnings and its list of unsaved elements."""
-        stopped = worker.stop(answer, failed=failed)
+        with stop_limit.paused() if failed else nullcontext():  # after a failure, it has its own limit
+            stopped = worker.stop(answer, failed=failed)
         if stopped is not None:
             self._stopped[worker] = stopped
 

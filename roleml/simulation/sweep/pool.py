@@ -13,6 +13,7 @@ from roleml.library.models.turns import FIRST_WORKER_VARIABLE
 from roleml.runs.folder import CONFIG, LOG
 from roleml.shared.children import Child, Children
 from roleml.shared.interruptions import StopSignals
+from roleml.shared.orphan_guard import OrphanGuard
 from roleml.shared.posix import has_posix
 from roleml.shared.process_tree import descendants, end_processes
 from roleml.simulation.actors.task_limit import cores
@@ -63,7 +64,9 @@ def carried_out(
 ) -> Generator[tuple[PlannedRun, int]]:
     """Execute runs in processes, `jobs` at a time. Yield each run with its exit code when it has ended.
 
-    When the iterator is closed, the other runs are stopped. Runs that `early` ends or skips have the code 0.
+    When the iterator is closed, or this process dies, the other runs are stopped. Runs that `early` ends or
+    skips have the code 0.
+
     `launcher` is put before the command of each run. It must wait for the run, and cancel it on SIGTERM.
     """
     waiting = list(runs)
@@ -76,6 +79,7 @@ def carried_out(
     gpus_per_run = 1 if launcher else max(_most_workers(runs), _gpus_of(runs) // jobs)
     #: the place of each run among the `jobs`, which decides its GPUs
     places: dict[Child, int] = {}
+    guard = OrphanGuard(STOP_TIMEOUT_S) if waiting and has_posix() else None
     try:
         while waiting or running:
             ready = (each for each in waiting if not (early and early.waits(each, [*running.values()])))
@@ -87,7 +91,7 @@ def carried_out(
                 else:
                     place = min(set(range(jobs)) - {places[child] for child in running})
                     with signals.postponed():
-                        child = _start_run(children, run, launcher, jobs, place * gpus_per_run)
+                        child = _start_run(children, guard, run, launcher, jobs, place * gpus_per_run)
                         running[child] = run
                     places[child] = place
                 continue
@@ -95,6 +99,8 @@ def carried_out(
             for child, run in list(running.items()):
                 if child.exit_code is not None:
                     del running[child]
+                    if guard is not None:
+                        guard.forget(child.pid)
                     end_processes(launched.pop(child, ()), STOP_TIMEOUT_S)
                     yield run, _finish_run(run, child.exit_code, verdicts.get(child), early, launcher)
                 elif early and child not in verdicts:
@@ -110,6 +116,8 @@ def carried_out(
             children.stop(STOP_TIMEOUT_S)
         finally:
             end_processes(remaining.union(*launched.values()), STOP_TIMEOUT_S)
+            if guard is not None:
+                guard.close()
 
 
 def _finish_run(
@@ -166,7 +174,12 @@ def _wait_for_result(run: PlannedRun) -> bool:
 
 
 def _start_run(
-    children: Children, run: PlannedRun, launcher: Sequence[str], jobs: int, first_gpu: int
+    children: Children,
+    guard: OrphanGuard | None,
+    run: PlannedRun,
+    launcher: Sequence[str],
+    jobs: int,
+    first_gpu: int,
 ) -> Child:
     """Create the folder of a run, and start `roleml simulate` for it, as one of `jobs` runs at a time."""
     run.prepare()
@@ -179,9 +192,11 @@ def _start_run(
         environment[RUNS_AT_ONCE_VARIABLE] = str(jobs)
         environment[FIRST_WORKER_VARIABLE] = str(first_gpu)
     arguments = [str(folder / CONFIG), "-o", str(folder), *(["--strict"] if run.is_strict else [])]
+    command = [*launcher, sys.executable, "-m", "roleml", "simulate", *arguments]
     return children.run(
         run.folder.name,
-        [*launcher, sys.executable, "-m", "roleml", "simulate", *arguments],
+        command if guard is None else guard.guarded(command),
+        pass_fds=[] if guard is None else [guard.descriptor],
         output=run.folder / LOG,
         environment=environment,
     )

@@ -23,6 +23,7 @@ from roleml.library.recorder.progress import Progress
 from roleml.library.recorder.record import SHOW_S, SURVEY_EACH_S, SURVEY_S, Record
 from roleml.messaging.link import ObjectSocket
 from roleml.shared.importing import importing_from
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 from roleml.simulation.main_process.execution import execute
 from roleml.simulation.python_child import exit_at_once, picklable_error
@@ -38,7 +39,9 @@ NO_PRIVACY = "with 'seeded_noise', the noise follows the seed: the model has no 
 def serve(world: World, descriptor: str) -> None:
     """Run the experiment that arrives on a socket, send its outcome, and end the process."""
     control = ObjectSocket(socket.socket(fileno=int(descriptor)))
-    supervisor = Supervisor(world, lambda error: control.send((News.ERROR, pickle.dumps(error))))
+    supervisor = Supervisor(
+        world, int(descriptor), lambda error: control.send((News.ERROR, pickle.dumps(error)))
+    )
     copies = Copies()
     _use_terminal_of_caller(control, world)
     with suppress(EOFError, OSError):  # the caller has left
@@ -51,9 +54,10 @@ def serve(world: World, descriptor: str) -> None:
                 news = News.ERROR, pickle.dumps(halt.error)
             except BaseException as error:  # noqa: BLE001  # it is raised in the caller's process
                 news = News.ERROR, pickle.dumps(picklable_error(error))
-            supervisor.end()
-            sys.stdout.flush()
-            control.send(news)
+            with stop_limit.paused():
+                supervisor.end()
+                sys.stdout.flush()
+                control.send(news)
     exit_at_once()
 
 

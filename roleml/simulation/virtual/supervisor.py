@@ -31,8 +31,10 @@ logger = logging.getLogger("roleml.simulation")
 
 #: The processor time of one turn after which a note says who computes.
 LONG_TURN_S = 60.0
-#: The processor time that a turn may take while the run stops. Further handlers may be in endless loops.
+#: After a halt, the real time in which long turns may still end. Further handlers may be in endless loops.
 LAST_TURN_S = 3.0
+#: After a halt, the real time after which the process ends. The time for writing results does not count.
+HALT_S = 12.0
 #: The numbers of turns at one moment that take no time: a base, and more for each actor.
 FREE_TURNS = 20_000
 FREE_TURNS_EACH = 200
@@ -63,8 +65,13 @@ class _RepeatedJob:
 class Supervisor:
     """The supervisor of the loop: see `roleml.virtual.loop.Supervisor`. Create it in the main thread."""
 
-    def __init__(self, world: World, send_last_error: Callable[[BaseException], object]) -> None:
-        """Begin to supervise. `send_last_error` reports the error before a blocked process is ended."""
+    def __init__(
+        self, world: World, caller_fd: int, send_last_error: Callable[[BaseException], object]
+    ) -> None:
+        """Begin to supervise. `send_last_error` reports the error before a blocked process is ended.
+
+        The run halts when the other end of the socket `caller_fd` is closed.
+        """
         self._send_last_error = send_last_error
         self.world = world
         self._loop = world.loop
@@ -82,7 +89,7 @@ class Supervisor:
         world.loop.supervisor = self
         world.when_spinning = self._on_spinning
         handle_signal(signal.SIGTERM, lambda *_: self._request_halt(KeyboardInterrupt()))
-        watch(world, self._is_turn_long, self._on_long_turn, self._end_if_stuck)
+        watch(world, caller_fd, self._is_halted, self._is_turn_long, self._on_long_turn, self._end_if_stuck)
 
     def follow(self, hosts: Hosts) -> None:
         """Use the finished work of these actors to tell whether the run makes progress."""
@@ -170,20 +177,30 @@ class Supervisor:
             self._error = error
             self._is_halt_pending = True
 
+    def _is_halted(self) -> bool:
+        return self._error is not None
+
     def _is_turn_long(self, stall: Stall) -> bool:
         """Return True if the watchdog should interrupt the running thread, and call `_on_long_turn`."""
         longest_s = max(stall.busy_s, stall.blocked_s)
-        if self._error is not None and longest_s > LAST_TURN_S:
+        if stall.halted_s > LAST_TURN_S:
             return True
         needs_note = stall.busy_s > LONG_TURN_S and not self._has_noted
         return self._is_halt_pending or longest_s > self.max_busy_s or needs_note
 
     def _end_if_stuck(self, stall: Stall, frame: FrameType | None) -> None:
-        """Report an error and exit, if a thread is blocked where even the watchdog cannot interrupt it."""
-        if stall.blocked_s > self.max_busy_s + LAST_TURN_S:
-            with suppress(OSError):  # the caller has left
-                self._send_last_error(self._error or _blocked_error(stall, frame))
-            os._exit(1)
+        """Report an error and exit, if a halt takes too long, or the watchdog cannot interrupt a thread."""
+        if stall.halted_s > HALT_S:
+            error = self._error
+        elif stall.blocked_s > self.max_busy_s + LAST_TURN_S:
+            error = self._error or _blocked_error(stall, frame)
+        else:
+            return
+        if error is None:  # compiled code has kept the handler of SIGTERM from running
+            os._exit(128 + signal.SIGTERM)
+        with suppress(OSError):  # the caller has left
+            self._send_last_error(error)
+        os._exit(1)
 
     def _on_long_turn(self, stall: Stall, frame: FrameType | None) -> None:
         """Handle a thread that has not waited for long: print a note, or after `max_busy_s` end the run."""

@@ -31,7 +31,7 @@ from roleml.shared.units import some_of
 from roleml.shared.waiting import take, take_within
 from roleml.simulation.actors.feed import Logged
 from roleml.simulation.actors.host import Returned, Stopped
-from roleml.simulation.python_child import STOP_AFTER_FAILURE_S, PythonChild, describe_exit
+from roleml.simulation.python_child import EXIT_S, STOP_AFTER_FAILURE_S, PythonChild, describe_exit
 from roleml.simulation.worker_processes.serving import LOGGED, RETURNED, Setup, hosted_names
 from roleml.simulation.worker_processes.starting import spawn_worker
 
@@ -182,11 +182,12 @@ class Worker(BaseWorker):
     def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
         """Wait for the worker's reply `stopped` to the request to stop, and end its process.
 
-        Return the reply, or None if none came. If the run has `failed`, wait at most `STOP_AFTER_FAILURE_S`.
+        Return the reply, or None if none came. If the run has `failed`, wait at most `STOP_AFTER_FAILURE_S`,
+        and only `EXIT_S` for a worker that is still busy with an earlier call, such as building its actors.
         """
         value: Stopped | None = None
         try:
-            value = stopped.get(STOP_AFTER_FAILURE_S if failed else None)
+            value = self._await_stop_after_failure(stopped) if failed else stopped.get()
             self._process.wait()
         except queue.Empty:
             logger.warning("%s is killed: it does not stop", self._title)
@@ -198,6 +199,14 @@ class Worker(BaseWorker):
             self._control.close()
             self._gateway.close()
         return value
+
+    def _await_stop_after_failure(self, stopped: Answer) -> Any:
+        try:
+            return stopped.get(EXIT_S)
+        except queue.Empty:
+            if any(each is not stopped for each in list(self._answers.values())):
+                raise
+        return stopped.get(STOP_AFTER_FAILURE_S - EXIT_S)
 
     def _describe_loss(self) -> str:
         """Wait for the exit code of the process, and return an error message that explains it."""

@@ -7,7 +7,7 @@ import os
 import shutil
 import socket
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -53,11 +53,12 @@ def serve(control_fd: int, link_fd: int) -> None:
         link_fd: the socket that connects the actors to the embedded broker.
     """
     control = _connect_to_main_process(control_fd, link_fd)
-    sources, environment, torch_settings = control.receive()
+    with _ending_with_main_process():
+        sources, environment, torch_settings = control.receive()
     environment.pop(WORKER_VARIABLE, None)
     os.environ.update(environment)  # it may have changed since an early start
     apply_torch_settings(torch_settings)
-    with importing_from(sources):
+    with importing_from(sources), _ending_with_main_process():
         carry_out_calls(_WorkerHost(*control.receive()), control)
     exit_at_once()
 
@@ -66,7 +67,8 @@ def serve_forked(number: int, setup: Setup, control_fd: int, link_fd: int) -> No
     """Run worker `number` in a forked process, which has inherited its setup. See `serve`."""
     os.environ[WORKER_VARIABLE] = str(number - 1)
     control = _connect_to_main_process(control_fd, link_fd)
-    carry_out_calls(_WorkerHost(*setup), control)
+    with _ending_with_main_process():
+        carry_out_calls(_WorkerHost(*setup), control)
 
 
 def _connect_to_main_process(control_fd: int, link_fd: int) -> ObjectSocket:
@@ -114,6 +116,15 @@ def carry_out_calls(host: Host, control: ObjectSocket | Line) -> None:
 def _refuse_breakpoint(*_: object, **__: object) -> None:
     """Replace `breakpoint()` with an error, since a worker has no terminal."""
     raise RuntimeError("breakpoint() needs the terminal, which a worker does not have: run with --workers 1")
+
+
+@contextlib.contextmanager
+def _ending_with_main_process() -> Iterator[None]:
+    """Clean up if the block loses the main process. An ordinary exit would break off the link's cleanup."""
+    try:
+        yield
+    except (EOFError, BrokenPipeError, ConnectionResetError):
+        _exit_as_orphan()
 
 
 def _exit_as_orphan() -> None:

@@ -1,0 +1,128 @@
+"""The end of a command whose stop takes too long.
+
+A stop can abandon handlers, but not the user's code in the main thread: a constructor during the start, a
+role's `stop()`, a destructor, or Python's own wait for threads. So another thread ends the process.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+
+from roleml.shared.forks import is_handled_by_roleml, reset_in_forks
+from roleml.shared.tracebacks import own_frames_of
+
+LOOK_S = 0.25
+#: A longer pause between two looks means that the process was suspended.
+LONGEST_LOOK_S = 1.0
+
+
+class ArrivedSignals:
+    """The signals that reach this process, for any thread. Create it in the main thread.
+
+    Python runs a handler only in the main thread, which compiled code may block. This needs no handler.
+    """
+
+    def __init__(self) -> None:
+        self._reader, writer = socket.socketpair()
+        self._reader.setblocking(False)
+        writer.setblocking(False)
+        signal.set_wakeup_fd(writer.detach(), warn_on_full_buffer=False)
+        reset_in_forks(self, _stop_reporting_signals)
+
+    def take(self) -> bytes:
+        """Return the numbers of the signals that have arrived since the last call."""
+        with suppress(BlockingIOError):
+            return self._reader.recv(4096)
+        return b""
+
+
+def _stop_reporting_signals(_: ArrivedSignals) -> None:
+    signal.set_wakeup_fd(-1)
+
+
+class StopLimit:
+    """The time that this process may live after its first SIGINT or SIGTERM."""
+
+    def __init__(self) -> None:
+        self.reset_after_fork()
+        reset_in_forks(self, StopLimit.reset_after_fork)
+
+    def reset_after_fork(self) -> None:
+        #: None means no limit. Only a command that owns its process sets one.
+        self.limit_s: float | None = None
+        self._signal: int | None = None
+        self._is_watching = False
+        self._used_s = 0.0
+        self._pauses: list[None] = []
+
+    @property
+    def is_paused(self) -> bool:
+        return bool(self._pauses)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Do not count the time of a block that writes results, or that has a time limit of its own."""
+        pauses = self._pauses
+        pauses.append(None)
+        try:
+            yield
+        finally:
+            pauses.pop()
+
+    def renew(self) -> None:
+        """Count from zero again, since a stop with many steps has finished one."""
+        self._used_s = 0.0
+
+    def watch(self) -> None:
+        """Notice signals even while compiled code blocks the main thread. This takes a thread."""
+        is_main = threading.current_thread() is threading.main_thread()
+        if self.limit_s is not None and is_main and not self._is_watching:
+            self._is_watching = True
+            arguments = (self.limit_s, ArrivedSignals())
+            threading.Thread(target=self._run, args=arguments, name="roleml-stop-limit", daemon=True).start()
+
+    def begin(self, number: int) -> None:
+        """Begin to count, since this signal has requested a stop."""
+        self._signal = self._signal or number
+        self.watch()
+
+    def _run(self, limit_s: float, arrived: ArrivedSignals) -> None:
+        while self._signal is None:
+            time.sleep(LOOK_S)
+            for number in arrived.take():
+                # a debugger or the user's code may handle a signal without stopping
+                if number in (signal.SIGINT, signal.SIGTERM) and is_handled_by_roleml(number):
+                    self._signal = self._signal or number
+        while self._used_s < limit_s:
+            slept_s = sleep_until_next_look(time.sleep, time.monotonic)
+            if not self.is_paused:
+                self._used_s += slept_s
+        try:
+            os.write(2, _describe_late_stop(self._signal, limit_s).encode(errors="replace"))
+        finally:  # nobody may be left to read it
+            os._exit(128 + self._signal)
+
+
+def sleep_until_next_look(sleep: Callable[[float], object], clock: Callable[[], float]) -> float:
+    """Sleep for `LOOK_S`, and return the time that has passed, without that of a suspension."""
+    before_s = clock()
+    sleep(LOOK_S)
+    return min(clock() - before_s, LONGEST_LOOK_S)
+
+
+def _describe_late_stop(number: int, limit_s: float) -> str:
+    text = f"still running {limit_s:g} s after {signal.Signals(number).name}: leaving at once"
+    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    stack = [] if frame is None else [each for each, _ in traceback.walk_stack(frame)]
+    return "\n  ".join([f"{text}; unsaved results are lost", *own_frames_of(reversed(stack))]) + "\n"
+
+
+stop_limit = StopLimit()
