@@ -151,7 +151,7 @@ def test_no_process_outlives_its_deadline(tmp_path, name, moment):
             let_pass(draws.choice([0, draws.random()]))
             command.process.send_signal(number)
             if place == "new-command":
-                # Python itself drops a KeyboardInterrupt that it raises in a finalizer, as of an import's lock.
+                # Python itself drops a KeyboardInterrupt that it raises in a finalizer.
                 wait_until(lambda: command.process.poll() is not None or "ignored" in command.output, 60)
                 command.process.send_signal(number)
             # With the virtual clock, a run that only polls may have failed before the signal.
@@ -213,8 +213,8 @@ def test_an_actor_that_cannot_stop_says_where_it_hangs(tmp_path):
     ],
 )
 def test_an_element_that_exceeds_max_busy_s_fails_a_virtual_run(tmp_path, place, way):
-    with Command(tmp_path, "virtual", place, way, max_busy_s=1) as command:
-        wait_until(lambda: command.is_stalled, 120)
+    with Command(tmp_path, "virtual", place, way, clock="virtual", max_busy_s=2) as command:
+        command.wait_for_stall()
         assert command.wait_for_end() == 1
     assert "raise 'max_busy_s'" in command.output
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from roleml.simulation import Experiment, run
+import roleml.essentials as rml
+from roleml.simulation import Experiment, RunEndedError, run
 
 ROLES = """
 import threading
@@ -189,6 +191,65 @@ def test_a_crashed_actor_with_its_own_roles_returns(folder: Path, capsys: pytest
 
 def test_the_run_does_not_wait_for_an_actor_that_never_returns(folder: Path) -> None:
     assert run(experiment(folder, ALONE)).actors == 1
+
+
+class Buffer(rml.Role, rml.Runnable):
+    news = rml.Event()
+
+    @rml.Task(expand=True)
+    def put(self, _):
+        time.sleep(0.3)
+
+    def run(self):
+        for _ in range(30):
+            time.sleep(1)
+            self.news.emit({})
+
+
+class Busy(rml.Role, rml.Runnable):
+    """A role that calls another from run(), from an event handler and from a task, whenever it crashes."""
+
+    @rml.EventHandler("buffer", "news", expand=True)
+    def on_news(self, _):
+        self.put(self.id)
+
+    @rml.Task(expand=True)
+    def put(self, _):
+        time.sleep(1.2)
+        self.call_task("buffer", "put").result()
+
+    def run(self):
+        for _ in range(20):
+            self.call_task(self.id, "put")
+            time.sleep(0.7)
+            self.call_task("buffer", "put").result()
+
+
+class Broken(Busy):
+    def run(self):
+        super().run()
+        raise ValueError("a bug after the restart")
+
+
+def busy_experiment(folder: Path, role: type[Busy]) -> Experiment:
+    center = {"name": "center", "roles": {"buffer": {"class": Buffer}}}
+    spot = {"name": "spot", "roles": {"own": {"class": role}}, "relationships": {"buffer": ["center/buffer"]}}
+    section = {"clock": "virtual", "devices": {"spot": {"running": [[0, 4.5], [6, 7.9], [10, None]]}}}
+    return Experiment(folder / "app.yaml", {"profiles": [center, spot], "experiment": section})
+
+
+def test_a_crashed_actor_logs_nothing_more(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    outcome = run(busy_experiment(folder, Busy))
+    output = "".join(capsys.readouterr())
+    assert output.count("spot crashes") == 2
+    assert (outcome.warnings, outcome.failures) == ([], ())
+    assert "Traceback" not in output
+
+
+def test_a_restarted_actor_logs_its_failures(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(RunEndedError, match="a bug after the restart"):
+        run(busy_experiment(folder, Broken))
+    assert capsys.readouterr().out.count("run() of spot/own failed") == 1
 
 
 def test_devices_in_workers_can_crash(folder: Path) -> None:

@@ -7,6 +7,7 @@ import pickle
 import threading
 import typing
 from collections.abc import Callable, Iterable
+from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import IO, Any, Protocol, Union, runtime_checkable
@@ -24,6 +25,8 @@ from roleml.core.role.elements import (
     FileMode,
     InitializeStrategy,
 )
+from roleml.shared.deadline import Deadline
+from tests.actors import DEADLINE_S, in_thread, wait_until
 
 Impl = ElementImplementation
 
@@ -598,6 +601,32 @@ def test_finalizing_serializes_and_then_destructs(tmp_path: Path) -> None:
     thing = worker.big_model()
     elements.finalize("worker")
     assert thing.log == ["serialize", "destruct"]
+
+
+@pytest.mark.parametrize("timeout_s", [0.0, None])
+def test_finalizing_waits_for_a_constructor_until_the_deadline(timeout_s: float | None) -> None:
+    elements, worker = elements_with_worker()
+    has_begun, may_end, thing = threading.Event(), threading.Event(), Thing()
+
+    def construct() -> Thing:
+        has_begun.set()
+        assert may_end.wait(DEADLINE_S)
+        return thing
+
+    elements.implement("worker", "big-model", Impl(constructor=construct))
+    constructed = in_thread(worker.big_model)
+    assert has_begun.wait(DEADLINE_S)
+    deadline = Deadline(timeout_s)
+    finalized = in_thread(elements.finalize, "worker", deadline)
+    if timeout_s is None:
+        with pytest.raises(futures.TimeoutError):
+            finalized.result(0.05)
+        deadline.shorten(0)
+    finalized.result(DEADLINE_S)
+    assert thing.log == []
+    may_end.set()
+    assert constructed.result(DEADLINE_S) is thing
+    wait_until(lambda: thing.log.count("destruct") == 1)
 
 
 def test_an_unused_element_is_not_saved_at_the_end_and_logs_no_error(
