@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, Pipe
-from multiprocessing.context import BaseContext
+from multiprocessing.context import BaseContext, SpawnContext
 from pathlib import Path
 from typing import Any
 
@@ -199,7 +199,7 @@ class Children:
                 process.start()
                 group.add(process.pid)
             else:
-                if context.get_start_method() == "spawn":
+                if isinstance(context, SpawnContext):
                     resource_tracker.ensure_running()  # its start would unblock the signal
                 # The process inherits this. If the signal were ignored instead, this process could miss it.
                 blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])

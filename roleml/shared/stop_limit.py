@@ -32,14 +32,14 @@ class ArrivedSignals:
 
     def __init__(self) -> None:
         self._reader, writer = socket.socketpair()
-        self._reader.setblocking(False)
         writer.setblocking(False)
         signal.set_wakeup_fd(writer.detach(), warn_on_full_buffer=False)
         reset_in_forks(self, _stop_reporting_signals)
 
-    def take(self) -> bytes:
-        """Return the numbers of the signals that have arrived since the last call."""
-        with suppress(BlockingIOError):
+    def take(self, timeout_s: float = 0.0) -> bytes:
+        """Return the numbers of the signals that have arrived since the last call, or within the timeout."""
+        self._reader.settimeout(timeout_s)
+        with suppress(BlockingIOError, TimeoutError):
             return self._reader.recv(4096)
         return b""
 
@@ -96,8 +96,7 @@ class StopLimit:
 
     def _run(self, limit_s: float, arrived: ArrivedSignals) -> None:
         while self._signal is None:
-            time.sleep(LOOK_S)
-            for number in arrived.take():
+            for number in arrived.take(LONGEST_LOOK_S):
                 # a debugger or the user's code may handle a signal without stopping
                 if number in (signal.SIGINT, signal.SIGTERM) and is_handled_by_roleml(number):
                     self._signal = self._signal or number

@@ -72,6 +72,7 @@ stall_at("import")
 
 
 class Staller(rml.Role, rml.Runnable):
+    metrics = rml.Metrics()
     result = rml.Element(list, default_serializer=write_when_allowed)
     configured = eager("build")
     declared = eager("start")
@@ -92,6 +93,7 @@ class Staller(rml.Role, rml.Runnable):
         stall_at("service")
 
     def run(self):
+        self.metrics.log(1, loss=1.0)
         self.result().append("the result")
         self.call_task(self.id, "work").result()
         self.call(self.id, "serve")

@@ -101,13 +101,13 @@ class Command:
 
     def wait_for(self, condition):
         wait_until(lambda: condition() or self.process.poll() is not None, 120)
-        assert self.process.poll() is None, self.output
+        assert condition(), self.output
 
     def wait_for_stall(self):
         self.wait_for(lambda: self.is_stalled)
 
     def wait_for_child(self):
-        self.wait_for(lambda: psutil.Process(self.process.pid).children() or self.is_stalled)
+        self.wait_for(lambda: self.is_stalled or psutil.Process(self.process.pid).children())
 
     def wait_for_end(self):
         """Wait until the command and all of its descendants have ended, and return its exit code."""
@@ -154,8 +154,9 @@ def test_no_process_outlives_its_deadline(tmp_path, name, moment):
                 # Python itself drops a KeyboardInterrupt that it raises in a finalizer.
                 wait_until(lambda: command.process.poll() is not None or "ignored" in command.output, 60)
                 command.process.send_signal(number)
-            # With the virtual clock, a run that only polls may have failed before the signal.
-            assert command.wait_for_end() != 0, command.output
+            code = command.wait_for_end()
+            # A batch kills an actor that does not stop, and may succeed before the signal.
+            assert code != 0 or (name, moment) == ("batch", "end"), command.output
 
     side_by_side(stop_by, SIGNALS)
 
@@ -163,12 +164,13 @@ def test_no_process_outlives_its_deadline(tmp_path, name, moment):
 @pytest.mark.long
 @pytest.mark.parametrize("name", COMMANDS)
 def test_under_nohup_all_processes_ignore_sighup(tmp_path, name):
-    with Command(tmp_path, name, "serializer", prefix=["nohup"]) as command:
+    more = ["--stop-timeout", "600"] if name == "batch" else []
+    with Command(tmp_path, name, "serializer", prefix=["nohup"], more=more) as command:
         command.wait_for_stall()
         for process in command.processes():
-            process.send_signal(signal.SIGHUP)
-        if name != "batch":  # it stops its actor at the end, and would not wait
-            let_pass(1)
+            with suppress(psutil.NoSuchProcess):
+                process.send_signal(signal.SIGHUP)
+        let_pass(1)
         (tmp_path / "allowed").touch()
         assert command.wait_for_end() == 0, command.output
 
@@ -221,7 +223,7 @@ def test_an_element_that_exceeds_max_busy_s_fails_a_virtual_run(tmp_path, place,
 
 def test_a_virtual_run_ends_if_its_caller_is_killed_during_its_imports(tmp_path):
     with Command(tmp_path, "virtual", "task") as command:
-        command.wait_for(lambda: any("serve" in each.cmdline() for each in command.processes()))
+        command.wait_for(lambda: len(command.processes()) > 1)
         let_pass(0.1)  # for the experiment to be sent
         command.end_by(signal.SIGKILL)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import os
 import signal
 import subprocess
@@ -204,3 +205,33 @@ def test_last_messages_are_read_and_a_pipe_that_others_keep_open_is_closed(child
         os.close(descriptor)
     assert child.control is not None
     assert (messages, child.control.closed) == ([0, 1, 2], True)
+
+
+class PressesCtrlC:
+    """A function for a new process. Pickling it, which is a part of that process's start, sends SIGINT."""
+
+    def __call__(self, control: Any, _output: Any) -> None:
+        control.send(signal.getsignal(signal.SIGINT) is signal.SIG_IGN)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        signal.raise_signal(signal.SIGINT)
+        return PressesCtrlC, ()
+
+
+@pytest.mark.posix
+def test_ctrl_c_during_a_start_reaches_the_parent_and_never_the_child(children: Children) -> None:
+    is_ignored = list[bool]()
+    with pytest.raises(KeyboardInterrupt):
+        children.call(
+            "a",
+            PressesCtrlC(),
+            context=multiprocessing.get_context("spawn"),
+            process_name="a",
+            on_message=is_ignored.append,
+            on_output=len,
+            on_end=id,
+        )
+    (child,) = children.running
+    child.send_signal(signal.SIGINT)  # while Python starts
+    children.wait_for(lambda: not children.running)
+    assert (child.exit_code, is_ignored) == (0, [True])

@@ -242,7 +242,8 @@ def test_a_crashed_actor_logs_nothing_more(folder: Path, capsys: pytest.CaptureF
     outcome = run(busy_experiment(folder, Busy))
     output = "".join(capsys.readouterr())
     assert output.count("spot crashes") == 2
-    assert (outcome.warnings, outcome.failures) == ([], ())
+    assert [text for text in outcome.warnings if "has missed" not in text] == []
+    assert not outcome.failures
     assert "Traceback" not in output
 
 

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 from roleml.cli.command import at_least, can_plot, require_plots, setting
 from roleml.cli.compare.command import add_output, check_output, show
 from roleml.cli.launch import chosen_broker
-from roleml.cli.observer import stop_signals
 from roleml.cli.simulate import add_clock, add_start_times, add_strict
 from roleml.cli.watching import add_tracking
 from roleml.runs.folder import CODE, LOG, RUNS, holds_run
@@ -64,8 +63,8 @@ search.yaml is a random search that ends bad runs early:
 A setting is an option, an argument of an element, or any other key. Write as many keys on the way to it as
 are needed to find it: lr, trainer.lr, or trainer.model.lr.
 
-exit codes: 0 success; 1 a run failed; 2 usage or configuration error; 130 interrupted by Ctrl-C; 143 stopped
-by SIGTERM"""
+exit codes: 0 success; 1 a run failed; 2 usage or configuration error; 129 the terminal was closed; 130
+interrupted by Ctrl-C; 143 stopped by SIGTERM"""
 
 
 def register(commands: Any) -> None:
@@ -141,6 +140,7 @@ def register(commands: Any) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Carry out the runs that are not complete, compare all, and return the exit code."""
+    from roleml.cli.observer import stop_signals
     from roleml.shared.launchers import launcher_command
     from roleml.simulation.sweep.options import find_config, read_sweep
     from roleml.simulation.sweep.plan import incomparable
