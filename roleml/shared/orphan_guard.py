@@ -26,7 +26,10 @@ except BrokenPipeError:  # somebody has ended the guard
 os.close(pipe)
 for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
     signal.signal(number, signal.SIG_DFL)
-os.execv(sys.argv[2], sys.argv[2:])
+try:
+    os.execv(sys.argv[2], sys.argv[2:])
+except OSError as error:
+    sys.exit(f"cannot start {sys.argv[2]}: {error.strerror}")
 """
 
 

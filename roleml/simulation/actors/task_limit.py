@@ -74,7 +74,8 @@ def unmarked_wait(frame: FrameType) -> str | None:
             break
         called = caller.f_code.co_name
     if called is None:
-        waits = bool(_COMPILED_WAIT.search(linecache.getline(caller.f_code.co_filename, caller.f_lineno)))
+        line = linecache.getline(caller.f_code.co_filename, caller.f_lineno or 0)
+        waits = bool(_COMPILED_WAIT.search(line))
     else:
         waits = called in _WAITING_FUNCTIONS
     return next(iter(own_frames_of([caller])), None) if waits else None
