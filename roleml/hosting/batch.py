@@ -117,6 +117,7 @@ def run_launches(
         except Interruption:
             report("stopping all actors; a second signal ends them immediately")
         except EndedTooEarlyError:
+            signals.hold()
             report("stopping the other actors")
         finally:
             signals.hold()
