@@ -56,6 +56,7 @@ from roleml.shared.forks import close_in_forks
 from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.signals import SIGKILL, signal_main_thread, signal_name
+from roleml.shared.stop_limit import start_unlisted_thread
 from roleml.shared.usage import CommandError, notes
 from roleml.shared.waiting import Milestone
 
@@ -336,9 +337,7 @@ def serve(launch: Launch, control: Connection, output: Connection) -> None:
     close_in_forks(control)
     redirect(output)
     told_to_start = Milestone()
-    threading.Thread(
-        target=follow_parent, args=(control, told_to_start), name="roleml-parent", daemon=True
-    ).start()
+    start_unlisted_thread(follow_parent, control, told_to_start)
     built: list[BaseActor] = []
 
     def build() -> BaseActor:

@@ -6,6 +6,7 @@ role's `stop()`, a destructor, or Python's own wait for threads. So another thre
 
 from __future__ import annotations
 
+import _thread
 import os
 import signal
 import socket
@@ -86,8 +87,7 @@ class StopLimit:
         is_main = threading.current_thread() is threading.main_thread()
         if self.limit_s is not None and is_main and not self._is_watching:
             self._is_watching = True
-            arguments = (self.limit_s, ArrivedSignals())
-            threading.Thread(target=self._run, args=arguments, name="roleml-stop-limit", daemon=True).start()
+            start_unlisted_thread(self._run, self.limit_s, ArrivedSignals())
 
     def begin(self, number: int) -> None:
         """Begin to count, since this signal has requested a stop."""
@@ -110,8 +110,16 @@ class StopLimit:
             os._exit(128 + self._signal)
 
 
+def start_unlisted_thread(function: Callable[..., object], *arguments: object) -> None:
+    """Start a daemon thread before the application is imported, without listing it in `threading`.
+
+    If a second thread is listed, gevent's `patch_all` breaks the import that calls it, with an obscure error.
+    """
+    _thread.start_new_thread(function, arguments)
+
+
 def sleep_until_next_look(sleep: Callable[[float], object], clock: Callable[[], float]) -> float:
-    """Sleep for `LOOK_S`, and return the time that has passed, without that of a suspension."""
+    """Sleep for `LOOK_S`, and return the time that has passed, not counting a suspension."""
     before_s = clock()
     sleep(LOOK_S)
     return min(clock() - before_s, LONGEST_LOOK_S)

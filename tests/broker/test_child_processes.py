@@ -184,8 +184,9 @@ def green_folder(tmp_path):
     return tmp_path
 
 
-def test_a_late_patch_of_gevent_is_refused(broker_url, green_folder):
-    code, text = run_program(green_folder, "roleml", "run", "edge.yaml", ROLEML_BROKER=broker_url)
+@pytest.mark.parametrize("command", ["run", "batch"])
+def test_a_late_patch_of_gevent_is_refused(broker_url, green_folder, command):
+    code, text = run_program(green_folder, "roleml", command, "edge.yaml", ROLEML_BROKER=broker_url)
     assert code == 1
     assert "python -m gevent.monkey --module roleml" in " ".join(text.split())
 
