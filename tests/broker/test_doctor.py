@@ -15,9 +15,10 @@ from roleml.cli.main import main
 from roleml.cli.observer import Observer, observing
 from roleml.messaging.envelope import Kind
 from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.admin import diagnostics
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.admin.permissions import grant_of
-from roleml.messaging.rabbitmq.admin.sync_connection import SyncConnection
+from roleml.messaging.rabbitmq.admin.sync_connection import SyncConnection, connect
 from tests.actors import DEADLINE_S, Actors, Probe, wait_until
 from tests.broker.client import channel_to
 from tests.broker.node import Node
@@ -245,3 +246,50 @@ def test_it_needs_a_rabbitmq(arguments: list[str], capsys: pytest.CaptureFixture
 def test_the_name_of_a_running_observer_is_no_fault(doctor: Doctor, managed_actors: Actors) -> None:
     with observing(managed_actors.broker, Observer(), name="alice"):
         wait_until(lambda: "is an observer" in text_of(doctor("--actor", "alice"), "name"))
+
+
+@pytest.mark.parametrize(
+    ("product", "version", "level", "text"),
+    [
+        ("LavinMQ", "2.9.1", "warning", "is untested"),
+        ("LavinMQ", "4.0.0", "warning", "is untested"),
+        ("RabbitMQ", "3.8.9", "error", "upgrade it"),
+        ("Tanzu RabbitMQ", "4.1.0", "ok", ""),
+    ],
+)
+def test_it_names_the_product_and_compares_only_versions_of_rabbitmq(
+    doctor: Doctor, monkeypatch: pytest.MonkeyPatch, product: str, version: str, level: str, text: str
+) -> None:
+    def connect_to_product(*arguments: Any) -> SyncConnection:
+        connection = connect(*arguments)
+        connection.server |= {"product": product, "version": version}
+        return connection
+
+    monkeypatch.setattr(diagnostics, "connect", connect_to_product)
+    found = doctor()
+    assert [each["level"] for each in found if each["subject"] == "version"] == [level]
+    said = text_of(found, "version")
+    assert said.startswith(f"{product} {version} at ")
+    assert text in said
+    assert ("upgrade" in said) == (level == "error")
+
+
+@pytest.mark.parametrize(
+    ("owner", "objects", "subject"),
+    [("vhost", "connections", "connection"), ("user", "connections", "connection"),
+     ("vhost", "queues", "limits"), ("user", "channels", "limits")],
+)  # fmt: skip
+def test_it_names_the_limit_that_is_reached(
+    doctor: Doctor, managed: Node, managed_vhost: str, owner: str, objects: str, subject: str
+) -> None:
+    api = ManagementAPI(f"http://{managed.admin}:{managed.admin}@127.0.0.1:{managed.management_port}")
+    managed.add_user("limited", "secret")
+    try:
+        managed.set_permissions("limited", managed_vhost)
+        name = managed_vhost if owner == "vhost" else "limited"
+        api._ask("PUT", (f"{owner}-limits", name, f"max-{objects}"), b'{"value": 0}')
+        said = text_of(doctor(user="limited", password="secret"), subject)
+    finally:
+        managed.delete_user("limited")
+    assert f"the broker's limit of {objects} is reached" in said
+    assert f"raise max-{objects}" in said

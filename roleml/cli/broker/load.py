@@ -14,6 +14,7 @@ from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.messaging.rabbitmq.admin.management import ManagementAPI
+    from roleml.messaging.rabbitmq.admin.permissions import Provision
 
 
 ADMIN_PASSWORD = "ROLEML_BROKER_ADMIN_PASSWORD"
@@ -55,6 +56,16 @@ def administering(url: str) -> Iterator[ManagementAPI]:
         yield ManagementAPI(url, password=os.environ.get(ADMIN_PASSWORD))
     except (ValueError, MsgConnectionError) as e:
         raise CommandError(str(e)) from e
+
+
+def require_topic_permissions(api: ManagementAPI, provision: Provision) -> None:
+    """Raise CommandError if the broker would drop the permissions that separate these users."""
+    first_user = provision.user_of(next(iter(provision.passwords)))
+    if not api.keeps_topic_permissions(provision.vhost, first_user):
+        raise CommandError(
+            f"the broker at {api} does not keep topic permissions, so each actor or site could read the "
+            "calls of all others; nothing was changed. Use RabbitMQ"
+        )
 
 
 def apply(url: str, definitions: dict[str, Any]) -> None:

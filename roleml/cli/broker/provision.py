@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote, urlsplit, urlunsplit
 
-from roleml.cli.broker.load import ADMIN_PASSWORD, administering, apply
+from roleml.cli.broker.load import ADMIN_PASSWORD, administering, apply, require_topic_permissions
 from roleml.cli.command import at_least
 from roleml.messaging.rabbitmq.admin.passwords import read_passwords, write_passwords
 from roleml.shared.shell import set_variable
@@ -111,6 +111,9 @@ def run(arguments: argparse.Namespace) -> int:
     at_broker = users_at_broker(arguments, provision)
     former = former_actors(provision, [*known, *at_broker])
     check_removed(arguments, provision, former)
+    if arguments.apply is not None:
+        with administering(arguments.apply) as api:
+            require_topic_permissions(api, provision)
     if arguments.keys is not None:
         write_signing_keys(arguments, members)
     if not arguments.certificates:

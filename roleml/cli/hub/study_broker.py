@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urlencode, urlsplit
 
-from roleml.cli.broker.load import ADMIN_PASSWORD
+from roleml.cli.broker.load import ADMIN_PASSWORD, require_topic_permissions
 from roleml.cli.broker.updown import default_folder, running_broker
 from roleml.cli.hub.membership import Membership
 from roleml.hosting.launch import chosen_broker
@@ -83,7 +83,8 @@ class StudyBroker:
         If a working study changes some members, the broker gets only their users. Otherwise, it gets all.
 
         Raises:
-            CommandError: a name is not valid, or belongs to another hub. Nothing was changed.
+            CommandError: a name is not valid or belongs to another hub, or the broker does not keep topic
+                permissions. Nothing was changed.
             MsgConnectionError: the broker cannot be reached, or refuses the administrator or the hub.
         """
         vhost = self.public.vhost
@@ -112,6 +113,7 @@ class StudyBroker:
         )
         if not is_small_change:
             self._require_own_users(provision, revoked, file)
+        require_topic_permissions(self.api, provision)
         for user in revoked & at_broker:
             self.api.delete("users", user)  # unlike a new password, this also ends the user's connections
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

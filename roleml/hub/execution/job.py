@@ -13,6 +13,7 @@ from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import Assignment, from_mapping
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.library.floors import LOADER_WORKERS, SUBMITTED
+from roleml.messaging.rabbitmq.errors import Limit
 from roleml.shared.launchers import SITE_LAUNCHER
 
 #: Files of a part: its `Job`, its submission, and the names of its queues and exchanges.
@@ -32,6 +33,8 @@ END = getattr(signal, "SIGUSR1", signal.SIGTERM)  # Windows lacks it; only a hub
 #: The exit codes of a process whose login, or whose queues, the broker has refused. An outage is `NO_BROKER`.
 NO_LOGIN = 77
 NO_QUEUES = 78
+#: The exit codes of a process that has reached a limit of the broker.
+AT_LIMIT = {limit: code for code, limit in enumerate(Limit, start=NO_QUEUES + 1)}
 
 
 @dataclass(frozen=True)

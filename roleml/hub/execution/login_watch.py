@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from roleml.hub.common.messages import LOCKED_OUT
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.sync_connection import connect
-from roleml.messaging.rabbitmq.errors import login_refused, may_pass
+from roleml.messaging.rabbitmq.errors import login_refused, may_pass, reached_limit
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared.overlapping import in_background
 
@@ -107,6 +107,9 @@ class LoginWatch:
         if login_refused(error):
             refusal = f"{LOCKED_OUT}, which refuses its password"
             advice = "Write the current 'password' into this machine's file, and restart it"
+        elif limit := reached_limit(error):
+            refusal = f"{LOCKED_OUT}, since {limit.reason}"
+            advice = "This machine tries again by itself"
         else:
             refusal = f"{LOCKED_OUT}; its log names the certificate, proxy or permission at fault"
             advice = "If this machine's file has to change, restart it afterwards"

@@ -7,6 +7,7 @@ import re
 import ssl
 import traceback
 from collections.abc import Iterator
+from enum import Enum
 
 import pika.exceptions
 from pika.adapters.utils.connection_workflow import AMQPConnectorException
@@ -58,6 +59,36 @@ _OUTSIDE_VALIDITY = {
     10: "The broker's operator must renew it or its CA certificate, for example by repeating 'roleml "
     "broker up --host'",
 }
+
+
+class Limit(Enum):
+    """A limit of the broker: the words in RabbitMQ's refusal, and the settings that raise it."""
+
+    CONNECTIONS = "connection limit", "max-connections of the vhost or the user, or connection_max"
+    CHANNELS = "number of channels opened", "max-channels of the user, or channel_max_per_node"
+    QUEUES = "queue limit", "max-queues of the vhost, or cluster_queue_limit"
+    EXCHANGES = "exchange limit", "cluster_exchange_limit"
+    CONSUMERS = "consumers per channel", "consumer_max_per_channel"
+
+    def __init__(self, words: str, settings: str) -> None:
+        self.words = words
+        #: It quotes nothing, so a site may tell it to others.
+        self.reason = f"the broker's limit of {self.name.lower()} is reached"
+        self.remedy = f"its administrator can raise {settings}"
+
+    def __str__(self) -> str:
+        return f"{self.reason}: {self.remedy}"
+
+
+def reached_limit(error: BaseException) -> Limit | None:
+    """Return the limit because of which the broker has refused something, or None for other errors."""
+    for cause in _causes(error):
+        if isinstance(
+            cause, pika.exceptions.ConnectionClosedByBroker | pika.exceptions.ChannelClosedByBroker
+        ):
+            without_names = re.sub("'[^']*'", "", cause.reply_text)
+            return next((limit for limit in Limit if limit.words in without_names), None)
+    return None
 
 
 def reply_code(error: BaseException | None) -> int:
@@ -184,6 +215,8 @@ def other_arguments(error: BaseException) -> tuple[str, str]:
 
 def explain_queue(error: BaseException) -> str:
     """Return why the broker refused a queue."""
+    if limit := reached_limit(error):
+        return f"{error}; {limit}"
     other = _OTHER_ARGUMENTS.search(str(error))
     if other is None:
         return str(error)
@@ -212,7 +245,8 @@ def explain(url: BrokerURL, *errors: BaseException, has_worked: bool = False) ->
 def describe_outage(error: BaseException) -> str:
     """Return the text of an error, for a caller which knows that another connection with its URL worked."""
     cause = error.__cause__
-    if isinstance(cause, CONNECTION_ERRORS) and not reply_code(cause) and may_pass(error):
+    is_refusal = reply_code(cause) or reached_limit(error)
+    if isinstance(cause, CONNECTION_ERRORS) and not is_refusal and may_pass(error):
         *_, innermost = _causes(error)
         return f"cannot reach the broker: {error_text(innermost)}; {_INTERRUPTED}"
     return str(error)
@@ -238,6 +272,8 @@ def _proxy_hint(url: BrokerURL, error: BaseException) -> str:
 
 
 def _advice(url: BrokerURL, error: BaseException, *, has_worked: bool) -> str:
+    if limit := reached_limit(error):
+        return str(limit)
     causes = list(_causes(error))
     kinds = {type(cause).__name__ for cause in causes}
     # pika guesses these two from the moment at which the connection ends. A broker that refuses says so.
@@ -248,7 +284,7 @@ def _advice(url: BrokerURL, error: BaseException, *, has_worked: bool) -> str:
             return f"the broker needs a user named {url.user!r}, the common name of the certificate"
         return "the user name or the password is wrong"
     if "ProbableAccessDeniedError" in kinds:
-        return f"the vhost {url.vhost!r} does not exist, or refuses user {url.user!r}, or further connections"
+        return f"the vhost {url.vhost!r} does not exist, or refuses user {url.user!r}"
     for cause in causes:
         if isinstance(cause, ProxyError):
             return cause.advice

@@ -62,6 +62,7 @@ def users(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         return {"users": listed, "definitions": {"users": list(found.values())}}[path]
 
     monkeypatch.setattr(ManagementAPI, "get", get)
+    monkeypatch.setattr(ManagementAPI, "keeps_topic_permissions", lambda *_: True)
     monkeypatch.setattr(
         ManagementAPI, "post", lambda *_, body: found.update({each["name"]: each for each in body["users"]})
     )

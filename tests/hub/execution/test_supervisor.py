@@ -21,7 +21,7 @@ from roleml.hub.common.messages import HUB, LOCKED_OUT, Activity, Assignment, fr
 from roleml.hub.common.site_use import SANDBOX, Use
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.execution import supervisor as module
-from roleml.hub.execution.job import BROKER, DECLARED, END, JOB, SUBMISSION, Job
+from roleml.hub.execution.job import AT_LIMIT, BROKER, DECLARED, END, JOB, SUBMISSION, Job
 from roleml.hub.execution.login_watch import LoginWatch
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.run_files import personal_model_folder, scores_file
@@ -29,6 +29,7 @@ from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.ui.record_tables import run_details
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.errors import Limit
 from roleml.runs.run import Run
 from roleml.shared.signals import SIGKILL
 
@@ -218,6 +219,7 @@ def test_a_process_has_a_successor_unless_it_has_finished_or_failed_by_its_own_f
     [(-9, 599, "its process died 5 times (SIGKILL, usually because memory ran out)"),
      (137, 1, "its process died 5 times (SIGKILL, usually because memory ran out)"),
      (-11, 1, "its process died 5 times (SIGSEGV)"), (0, 1, "its process died 5 times (exit code 0)"),
+     (AT_LIMIT[Limit.EXCHANGES], 1, "its process died 5 times (the broker's limit of exchanges is reached)"),
      (-9, 600, ""), (NO_BROKER, 1, "")],
 )  # fmt: skip
 def test_a_part_fails_when_five_processes_in_a_row_die_early(

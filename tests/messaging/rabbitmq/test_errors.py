@@ -10,7 +10,7 @@ import pytest
 
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
-from roleml.messaging.rabbitmq.errors import explain
+from roleml.messaging.rabbitmq.errors import Limit, describe_outage, explain, explain_refusal, reached_limit
 from roleml.messaging.rabbitmq.url import BrokerURL
 
 URL = BrokerURL.parse("amqps://alice:hidden@host/app")
@@ -39,6 +39,34 @@ def test_the_innermost_cause_is_shown_with_a_remedy(error: Exception, advice: st
             f"cannot connect to amqps://alice@host:5671/app: {error or type(error).__name__}"
         )
         assert "hidden" not in said
+
+
+#: The refusals of RabbitMQ 3.10, 4.0 and 4.3
+REFUSALS = [
+    (Limit.CONNECTIONS, 530, "access to vhost 'v' refused for user 'u': connection limit (1) is reached"),
+    (Limit.CONNECTIONS, 530, "connection refused for user 'u': user connection limit (1) is reached"),
+    (Limit.CONNECTIONS, 530, "connection refused: node connection limit (1) is reached"),
+    (Limit.CHANNELS, 530, "number of channels opened for user 'u' has reached the maximum allowed user limit of 3"),
+    (Limit.CHANNELS, 530, "number of channels opened on node 'n' has reached the maximum allowed limit of (2)"),
+    (Limit.CONSUMERS, 530, "reached maximum (1) of consumers per channel"),
+    (Limit.QUEUES, 406, "cannot declare queue 'q': queue limit in vhost 'v' (1) is reached"),
+    (Limit.QUEUES, 406, "cannot declare queue 'q': queue limit in cluster (1) is reached"),
+    (Limit.EXCHANGES, 406, "cannot declare exchange 'x' in vhost 'v': exchange limit of 15 is reached"),
+    (None, 530, "access to vhost 'no connection limit' refused for user 'u'"),
+    (None, 406, "inequivalent arg 'durable' for queue 'q' in vhost 'v'"),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(("limit", "code", "text"), REFUSALS)
+def test_a_refusal_at_a_limit_names_that_limit(limit: Limit | None, code: int, text: str) -> None:
+    kinds = {530: pika.exceptions.ConnectionClosedByBroker, 406: pika.exceptions.ChannelClosedByBroker}
+    refusal = kinds[code](code, text)
+    error = explain_refusal("actor a", refusal, None)
+    error.__cause__ = refusal
+    assert reached_limit(error) is limit
+    if limit is not None:
+        for said in (describe_outage(error), explain(URL, refusal)):
+            assert f"the broker's limit of {limit.name.lower()} is reached: its administrator can" in said
 
 
 def test_a_broker_that_refuses_a_certificate_is_distinguished_from_one_without_tls() -> None:

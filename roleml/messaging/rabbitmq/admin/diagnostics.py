@@ -13,6 +13,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.admin.sync_connection import SyncChannel, SyncConnection, connect
 from roleml.messaging.rabbitmq.chunks import LARGEST_BYTES
+from roleml.messaging.rabbitmq.errors import Limit, reached_limit
 from roleml.messaging.rabbitmq.url import BrokerURL
 
 #: The oldest RabbitMQ that is tested.
@@ -84,6 +85,11 @@ def probe(url: BrokerURL, actor: str | None = None) -> Iterator[Finding]:
         try:
             yield from _version(connection, at_host)
             yield from _Examination(connection, url, actor).findings()
+        except pika.exceptions.ConnectionClosedByBroker as error:
+            limit = reached_limit(error)
+            if limit is None:
+                raise
+            yield Finding("error", "limits", f"{limit.reason}: {error.reply_text}", limit.remedy)
         finally:
             connection.close()
         return
@@ -94,17 +100,26 @@ def probe(url: BrokerURL, actor: str | None = None) -> Iterator[Finding]:
 def _version(connection: SyncConnection, url: BrokerURL) -> Iterator[Finding]:
     told = connection.server
     text = str(told.get("version", "?"))
+    product = str(told.get("product", "an unnamed broker"))
     numbers = tuple(int(part) for part in text.split(".")[:2] if part.isdigit())
-    if numbers < OLDEST:
+    if "RabbitMQ" not in product:
+        yield Finding(
+            "warning",
+            "version",
+            f"{product} {text} at {url} is untested",
+            "prefer RabbitMQ. Other brokers may ignore topic permissions, which keep an actor from reading "
+            "the calls of others",
+        )
+    elif numbers < OLDEST:
         wanted = ".".join(map(str, OLDEST))
         yield Finding(
             "error",
             "version",
-            f"RabbitMQ {text} at {url}",
+            f"{product} {text} at {url}",
             f"RoleML needs version {wanted} or later: upgrade it",
         )
     else:
-        yield Finding("ok", "version", f"{told.get('product', 'RabbitMQ')} {text} at {url}")
+        yield Finding("ok", "version", f"{product} {text} at {url}")
 
 
 class _Examination:
@@ -145,11 +160,10 @@ class _Examination:
         if refused is None:
             return Finding("ok", "permission", f"user {self._url.user} may {what}")
         text = f"user {self._url.user} cannot {what}: {refused.reply_text}"
-        if "queue limit" in refused.reply_text:
-            remedy = (
-                "raise max-queues of the vhost (Admin, Limits), or cluster_queue_limit; or delete the queues "
-                "of actors that will not return: roleml broker forget"
-            )
+        if limit := reached_limit(refused):
+            remedy = str(limit)
+            if limit is Limit.QUEUES:
+                remedy += "; or delete the queues of actors that will not return: roleml broker forget"
             return Finding("error", "limits", text, remedy)
         if refused.reply_code != ACCESS_REFUSED:
             remedy = "use a separate vhost for this application, or delete what has the same name"

@@ -9,6 +9,7 @@ import re
 import ssl
 import urllib.error
 import urllib.request
+import uuid
 from collections.abc import Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
@@ -114,6 +115,36 @@ class ManagementAPI:
                 return False
             raise
         return True
+
+    def keeps_topic_permissions(self, vhost: str, user: str) -> bool:
+        """Return True if the broker stores topic permissions. Some products silently drop them on import.
+
+        Unless `user` has some already, this tries them on a temporary user who cannot log in. A missing vhost
+        is created, and remains only if the answer is True. Raises the errors of `get`.
+        """
+        if self._has_topic_permissions(vhost, user):
+            return True
+        is_new_vhost = not self.has("vhosts", vhost)
+        name = f"{vhost}.@trial-{uuid.uuid4().hex[:8]}"
+        definitions = {
+            "vhosts": [{"name": vhost}] if is_new_vhost else [],
+            "users": [{"name": name, "password_hash": "", "tags": []}],
+            "topic_permissions": [
+                {"user": name, "vhost": vhost, "exchange": "amq.topic", "write": "^$", "read": "^$"}
+            ],
+        }
+        self.post("definitions", body=definitions)
+        try:
+            is_kept = self._has_topic_permissions(vhost, name)
+        finally:
+            self.delete("users", name)
+        if is_new_vhost and not is_kept:
+            self.delete("vhosts", vhost)
+        return is_kept
+
+    def _has_topic_permissions(self, vhost: str, user: str) -> bool:
+        path = ("topic-permissions", vhost, user)
+        return self.has(*path) and bool(self.get(*path))
 
     def exported_users(self) -> list[dict[str, Any]]:
         """Return all users, each with its ``name`` and ``password_hash``. Raises the errors of `get`.
