@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from roleml.cli.main import main
-from roleml.hub.common.messages import OPEN
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from tests.actors import wait_until
 from tests.broker.fixtures import vhost_on
@@ -69,11 +68,11 @@ def test_the_formulas_of_the_readme_give_the_real_counts(managed_node, vhost, tm
 
         def submit(sites, user, **options):
             options |= {"model": "mlp", "data": "parts.csv", "target": "kind", "rounds": 100_000}
-            document = {"federated": options | {"clients": len(sites)}, "fleet": {"devices": sites}}
+            document = {"federated": options | {"clients": len(sites)}, "fleet": {"devices": "|".join(sites)}}
             return world.submit(write(tmp_path / "run.yaml", document), user)
 
-        def await_third_round(number):
-            world.seen(number, lambda view: re.match(r"round ([3-9]|\d\d+)/", view.position))
+        def await_third_round(number, user):
+            world.seen(number, lambda view: re.match(r"round ([3-9]|\d\d+)/", view.position), user)
 
         for name in names:
             world.configure(
@@ -84,9 +83,9 @@ def test_the_formulas_of_the_readme_give_the_real_counts(managed_node, vhost, tm
         world.start_all(*names[1:])
         check(sites=4)
         first = submit(names[:3], "alice", updates="secure-sum")
-        await_third_round(first)
+        await_third_round(first, "alice")
         check(sites=4, runs=[3])
-        await_third_round(submit(["west"], "bob"))
+        await_third_round(submit(["west"], "bob"), "bob")
         check(sites=4, runs=[3, 1])
         submit(["west"], "bob")
         check(sites=4, runs=[3, 1], queued=1)
@@ -99,17 +98,17 @@ def test_the_formulas_of_the_readme_give_the_real_counts(managed_node, vhost, tm
 def test_a_submitter_reads_which_limit_keeps_a_run_from_starting(managed_node, vhost, api, tmp_path, objects):
     with world_on(managed_node, vhost, tmp_path, ["north"]) as world:
         world.start_all("hub", "north")
-        world.client()
-        most = count_objects(managed_node, vhost)[objects] + (objects == "queues")  # for the queued run
+        room = {"connections": 2, "queues": 4}[objects]  # for the user and the queued run
+        most = count_objects(managed_node, vhost)[objects] + room
         api._ask("PUT", ("vhost-limits", vhost, f"max-{objects}"), json.dumps({"value": most}).encode())
-        number = world.submit(study(tmp_path, "limited", 1))
-        view = world.seen(number, lambda view: "limit of" in view.reason or view.state not in OPEN)
-        assert f"the broker's limit of {objects} is reached" in view.reason
-        assert "certificate" not in view.reason
+        file = study(tmp_path, "limited", 1)
+        user = world.command("alice", "submit", str(file), "--sign", "keys/alice.key", "--watch")
+        user.line_with(f"the broker's limit of {objects} is reached")
+        assert "certificate" not in user.text
         assert f"can raise max-{objects}" in world.log("hub") + world.log("north")
-        if objects == "connections":
+        if objects == "connections":  # the run only waits
             api.delete("vhost-limits", vhost, "max-connections")
-            assert world.ended(number).state == "finished"
+            assert user.end() == 0
 
 
 @pytest.mark.parametrize("command", ["hub init", "provision"])

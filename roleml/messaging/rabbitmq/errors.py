@@ -62,18 +62,32 @@ _OUTSIDE_VALIDITY = {
 
 
 class Limit(Enum):
-    """A limit of the broker: the words in RabbitMQ's refusal, and the settings that raise it."""
+    """A limit of the broker: the words in RabbitMQ's refusal, our reason, and the settings that raise it.
 
-    CONNECTIONS = "connection limit", "max-connections of the vhost or the user, or connection_max"
-    CHANNELS = "number of channels opened", "max-channels of the user, or channel_max_per_node"
-    QUEUES = "queue limit", "max-queues of the vhost, or cluster_queue_limit"
-    EXCHANGES = "exchange limit", "cluster_exchange_limit"
-    CONSUMERS = "consumers per channel", "consumer_max_per_channel"
+    Each reason is one literal that quotes nothing, so a site may tell it to others.
+    """
 
-    def __init__(self, words: str, settings: str) -> None:
+    CONNECTIONS = (
+        "connection limit",
+        "the broker's limit of connections is reached",
+        "max-connections of the vhost or the user, or connection_max",
+    )
+    CHANNELS = (
+        "number of channels opened",
+        "the broker's limit of channels is reached",
+        "max-channels of the user, or channel_max_per_node",
+    )
+    QUEUES = (
+        "queue limit",
+        "the broker's limit of queues is reached",
+        "max-queues of the vhost, or cluster_queue_limit",
+    )
+    EXCHANGES = "exchange limit", "the broker's limit of exchanges is reached", "cluster_exchange_limit"
+    CONSUMERS = "consumers per", "the broker's limit of consumers is reached", "consumer_max_per_channel"
+
+    def __init__(self, words: str, reason: str, settings: str) -> None:
         self.words = words
-        #: It quotes nothing, so a site may tell it to others.
-        self.reason = f"the broker's limit of {self.name.lower()} is reached"
+        self.reason = reason
         self.remedy = f"its administrator can raise {settings}"
 
     def __str__(self) -> str:

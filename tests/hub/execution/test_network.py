@@ -7,13 +7,16 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock, call
 
+import pika.exceptions
 import pytest
 
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.common.messages import Assignment
 from roleml.hub.execution.network import Network
+from roleml.hub.site_rules.censor import Censor
 from roleml.messaging.codec import Codec
 from roleml.messaging.envelope import Answer, Envelope, Kind
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.transport import Absence, Presence
 
 RUN = Assignment(1, "alice", "token", {"c1": "north"})
@@ -130,3 +133,17 @@ def test_the_server_takes_no_command_of_an_earlier_conductor(
     for each in (old, new, service):
         server.transport.deliver(outer(network, each), BODY)
     assert server.actor.method_calls == [call.deliver(new, BODY), call.deliver(service, BODY)]
+
+
+def test_a_run_warns_once_at_the_limit_of_exchanges_in_words_that_may_leave_a_site(
+    network: Network, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    wired, error = Wired(network, "c1", monkeypatch), MsgConnectionError("refused")
+    error.__cause__ = pika.exceptions.ChannelClosedByBroker(406, "exchange limit of 15 is reached")
+    wired.inner.offer.side_effect = error
+    for channel in ("metrics", "log"):
+        with pytest.raises(MsgConnectionError):
+            wired.transport.offer("r", channel)
+    (warning,) = caplog.messages
+    assert warning.endswith("are lost, since the broker's limit of exchanges is reached")
+    assert Censor().log_line(warning) == warning
