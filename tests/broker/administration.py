@@ -18,6 +18,7 @@ Typed = fun
 end,
 Plain = fun
     (arguments, Table) -> Typed(table, Table);
+    (client_properties, none) -> #{};
     (client_properties, Table) -> Typed(table, Table);
     (_, {resource, _, _, Name}) -> Name;
     (_, Value) -> Typed(none, Value)

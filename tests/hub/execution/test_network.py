@@ -10,6 +10,7 @@ from unittest.mock import Mock, call
 import pika.exceptions
 import pytest
 
+from roleml.core.logs import logged_warnings
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.common.messages import Assignment
 from roleml.hub.execution.network import Network
@@ -141,6 +142,7 @@ def test_a_run_warns_once_at_the_limit_of_exchanges_in_words_that_may_leave_a_si
     wired, error = Wired(network, "c1", monkeypatch), MsgConnectionError("refused")
     error.__cause__ = pika.exceptions.ChannelClosedByBroker(406, "exchange limit of 15 is reached")
     wired.inner.offer.side_effect = error
+    logged_warnings.clear()
     for channel in ("metrics", "log"):
         with pytest.raises(MsgConnectionError):
             wired.transport.offer("r", channel)

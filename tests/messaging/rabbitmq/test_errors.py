@@ -46,7 +46,7 @@ REFUSALS = [
     (Limit.CONNECTIONS, 530, "access to vhost 'v' refused for user 'u': connection limit (1) is reached"),
     (Limit.CONNECTIONS, 530, "connection refused for user 'u': user connection limit (1) is reached"),
     (Limit.CONNECTIONS, 530, "connection refused: node connection limit (1) is reached"),
-    (Limit.CHANNELS, 530, "number of channels opened for user 'u' has reached the maximum allowed user limit"),
+    (Limit.CHANNELS, 530, "number of channels opened for user 'u' has reached the maximum allowed"),
     (Limit.CHANNELS, 530, "number of channels opened on node 'n' has reached the maximum allowed limit"),
     (Limit.CONSUMERS, 530, "reached maximum (1) of consumers per channel"),
     (Limit.QUEUES, 406, "cannot declare queue 'q': queue limit in vhost 'v' (1) is reached"),
