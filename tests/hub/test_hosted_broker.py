@@ -75,9 +75,8 @@ def test_the_formulas_of_the_readme_give_the_real_counts(managed_node, vhost, tm
             world.seen(number, lambda view: re.match(r"round ([3-9]|\d\d+)/", view.position), user)
 
         for name in names:
-            world.configure(
-                name, data={"parts.csv": str(tmp_path / "parts.csv")}, verify_keys=False, requires=[]
-            )
+            rules = {} if name == "west" else {"verify_keys": False}  # west's runs have no secure sum
+            world.configure(name, data={"parts.csv": str(tmp_path / "parts.csv")}, **rules)
         world.start_all("hub", "north")
         check(sites=1)
         world.start_all(*names[1:])
