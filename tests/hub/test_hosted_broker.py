@@ -88,7 +88,7 @@ def test_the_formulas_of_the_readme_give_the_real_counts(managed_node, vhost, tm
         check(sites=4, runs=[3, 1])
         submit(["west"], "bob")
         check(sites=4, runs=[3, 1], queued=1)
-        world.client().stop(first)
+        assert world.command("alice", "stop", str(first)).end() == 0
         check(sites=4, runs=[1], queued=1)
 
 
