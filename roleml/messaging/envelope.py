@@ -24,6 +24,8 @@ NOT_STARTED = "not started"
 STOPPING = "stopping"
 #: The remark on the failure of a handler that could not reach another role.
 UNREACHABLE = "unreachable"
+#: The remark on the notice that a task stays stored, since its actor does not host its role.
+NO_ROLE = "no role"
 
 
 class Kind(Enum):
@@ -47,7 +49,7 @@ class Answer(Enum):
 
     VALUE = "value"
     FAILURE = "failure"
-    #: the task has not begun, but is stored for a simulated device
+    #: the task has not begun, but is stored for a simulated device or a missing role
     STORED = "stored"
     #: a measurement has not reached a simulated device, which is offline for long
     OFFLINE = "offline"

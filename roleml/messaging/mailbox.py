@@ -165,6 +165,16 @@ class Mailbox:
         """The requests of this actor without a reply, the oldest first."""
         return self._requests.all()
 
+    def describe_task(self, task: Pending) -> str:
+        """Return what is known of a task without a result, such as "it is still running"."""
+        actor, role = task.target
+        if self.is_down(actor):
+            fate = "continues or runs again" if task.accepted else "is stored, and starts"
+            return f"its actor is offline, so it {fate} when {actor} is back"
+        if task.target in self._requests.missing_roles:
+            return f"it is stored, and waits, since actor {actor} hosts no role {role!r}"
+        return "it is still running" if task.accepted else "it has not started, as far as its caller knows"
+
     def call(self, kind: Kind, source: Address, target: Address, channel: str, content: Any) -> Any:
         """Send a request and wait for the answer. A local one is served in this thread, in a copied context.
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from roleml.messaging.cancellation import Cancellation, current_cancellation
-from roleml.messaging.envelope import RESTORED, Address, Envelope, Kind
+from roleml.messaging.envelope import NO_ROLE, RESTORED, Address, Envelope, Kind
 from roleml.messaging.exceptions import MessagingError, MsgConnectionError
 from roleml.messaging.presence import Incarnation
 from roleml.shared.accounting.scopes import Call
@@ -268,6 +268,8 @@ class Requests:
         self._kept: dict[tuple[Address, Address], Pending] = {}
         #: by target: the process of its last answer
         self._process_marks: dict[Address, _Callee] = {}
+        #: the targets of stored tasks whose actors have last answered that they do not host them
+        self.missing_roles: set[Address] = set()
 
     def reset_after_fork(self, reason: str) -> None:
         """Make all requests fail without a callback, since the parent gets their answers."""
@@ -320,7 +322,8 @@ class Requests:
         """Return the request of an answer. A ``RESULT`` removes it; ``ACCEPTED`` does not.
 
         Returns ``None`` if the request is unknown, or if the answer is not from its target.
-        Warns if the result of a task comes from a process that has lost the effects of earlier calls.
+        Warns if the result of a task comes from a process that has lost the effects of earlier calls, and if
+        a task waits for a missing role.
         """
         with self._lock:
             pending = self._pending.get(answer.id)
@@ -337,6 +340,10 @@ class Requests:
                 del self._pending[answer.id]
             if self._kept:
                 self._take(pending)
+        if answer.kind is Kind.ACCEPTED and answer.key == NO_ROLE:
+            self._record_missing_role(pending)
+        elif self.missing_roles and not pending.returned:
+            self.missing_roles.discard(pending.target)
         if pending.spans_restart and mark and pending.kind is Kind.TASK and answer.kind is Kind.RESULT:
             logger.warning(
                 "the task %s of %s was answered by a new process that has restored no state, so the effects "
@@ -346,6 +353,18 @@ class Requests:
                 "/".join(pending.source),
             )
         return pending
+
+    def _record_missing_role(self, task: Pending) -> None:
+        if task.target not in self.missing_roles:
+            self.missing_roles.add(task.target)
+            logger.warning(
+                "the task %s of %s waits at the broker, since actor %s hosts no role %r. It runs once that "
+                "role is deployed. If the role was renamed or removed, cancel the task, and correct its "
+                "target",
+                task,
+                "/".join(task.source),
+                *task.target,
+            )
 
     def _record_process(self, target: Address, mark: int) -> _Callee:
         """Record the new process mark of a target, and flag the requests that were meant for the old one."""
@@ -362,8 +381,9 @@ class Requests:
         return new
 
     def forget(self, actor: str) -> None:
-        """Drop the process marks of an actor that is gone for good."""
+        """Drop the records of an actor that is gone for good."""
         with self._lock:
+            self.missing_roles -= {each for each in self.missing_roles.copy() if each[0] == actor}
             for target in [each for each in self._process_marks if each[0] == actor]:
                 del self._process_marks[target]
 

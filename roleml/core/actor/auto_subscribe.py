@@ -1,8 +1,8 @@
 """The subscriptions of one declared event handler. `Members` decides when they begin and end.
 
 If a member does not exist yet, or its actor has left or was lost, the subscription begins as soon as its
-actor announces that it is ready. If only the member's role has ended, there is no new subscription until the
-relationship changes.
+actor announces that it is ready. A member that lacks the event is asked again at each such announcement.
+If only the member's role has ended, there is no new subscription until the relationship changes.
 """
 
 from __future__ import annotations

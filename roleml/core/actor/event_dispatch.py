@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
@@ -39,6 +40,8 @@ FULL_S = 3.0
 CHECK_S = 0.25
 #: A backlog is reported again when it has grown by this factor.
 GROWTH = 4
+#: The time after which an event that waits for a `one_at_a_time` handler is reported.
+STALE_S = 60.0
 
 
 class BoundedThreads:
@@ -115,9 +118,12 @@ class EventJob:
     """A job that handles one event. It counts for the backlog of its role."""
 
     role: str
+    source: Address
     channel: str
     job: Job
     one_at_a_time: bool = False
+    #: its arrival, or the first look at its backlog if nothing seemed to hold it up then
+    since_s: float | None = None
 
     def __call__(self, started: Started) -> None:
         self.job(started)
@@ -150,10 +156,15 @@ class EventDispatch:
         self._warned: dict[str, int] = {}
         #: the roles with handlers that take one event at a time, whose backlog is about to be looked at
         self._due_for_look: set[str] = set()
+        #: by role and source: the channel of the running `one_at_a_time` handler
+        self._turns: dict[tuple[str, Address], str] = {}
+        #: by role: the channels whose events were reported as stale
+        self._stale: dict[str, set[str]] = {}
 
     def reset_after_fork(self) -> None:
         renew_locks(self)
         self._threads.clear()
+        self._turns.clear()
 
     def add_role(self, name: str) -> None:
         self._controls[name] = self._statuses.ctrl(name)
@@ -166,7 +177,7 @@ class EventDispatch:
                 self._mailbox.executor.submit(key, job, run=self._threads_of(name).submit)
 
     def remove_role(self, name: str) -> None:
-        for table in (self._held, self._controls, self._threads, self._warned):
+        for table in (self._held, self._controls, self._threads, self._warned, self._stale):
             table.pop(name, None)
 
     def schedule(self, name: str, source: Address, job: Job) -> None:
@@ -180,16 +191,49 @@ class EventDispatch:
             threads = self._threads_of(name)
         self._mailbox.executor.submit(key, job, run=threads.submit)
 
-    def watch_backlog(self, name: str) -> None:
+    def schedule_event(self, event: EventJob) -> None:
+        """Work like :meth:`schedule`, and watch an event that may have to wait for its turn."""
+        if event.one_at_a_time or (self._turns and (event.role, event.source) in self._turns):
+            event.since_s = time.monotonic()
+            self._watch_backlog(event.role)
+        self.schedule(event.role, event.source, event)
+
+    def _watch_backlog(self, name: str) -> None:
         """Look at a role's backlog soon. A handler that takes one event at a time never fills its threads."""
 
         def look() -> None:
             self._due_for_look.discard(name)
             self._warn_of_backlog(name, above=LIMIT)
+            self._warn_of_stale_events(name)
 
         if name not in self._due_for_look:
             self._due_for_look.add(name)
             shared_clock().after(FULL_S, look)
+
+    def _warn_of_stale_events(self, name: str) -> None:
+        """Warn once for each channel whose event has waited long for its turn. Look again at younger ones."""
+        now_s, turns = time.monotonic(), self._turns.copy()
+        for event in self.backlog():
+            ahead = turns.get((name, event.source))
+            if event.role != name or ahead is None or event.channel in self._stale.get(name, ()):
+                continue
+            if event.since_s is None:
+                event.since_s = now_s
+            if now_s - event.since_s < STALE_S:
+                self._watch_backlog(name)
+                continue
+            self._stale.setdefault(name, set()).add(event.channel)
+            with self._ctx.activate():
+                logger.warning(
+                    "an event of %s.%s has waited %.0f s for the one_at_a_time handler of %r at %s, so that "
+                    "role acts on old data. If only the newest value matters, as with a model's weights, "
+                    "send it with rml.LatestValue; otherwise, make the handler faster",
+                    "/".join(event.source),
+                    event.channel,
+                    now_s - event.since_s,
+                    ahead,
+                    self._address(name),
+                )
 
     def is_behind(self, name: str) -> bool:
         """Tell whether events wait because all threads of a role are in use, or for their turn."""
@@ -272,6 +316,26 @@ class EventDispatch:
                 self._failures.add(f"{me}.{_name_of(work)}", f"{source}.{channel}", e)
                 self._stats.failed(name, f"{me} on {source}.{channel}", e)
                 logger.exception("%s failed to handle %s.%s", me, source, channel)
+
+    def run_alone(
+        self,
+        name: str,
+        source: RoleInstanceID,
+        channel: str,
+        message: Message,
+        work: partial[Any],
+        _: Started,
+    ) -> None:
+        """Work like :meth:`run`, but do not tell the queue of the start, so the next job awaits the end."""
+
+        def take_turn() -> None:
+            self._turns[name, source] = channel
+            self._watch_backlog(name)
+
+        try:
+            self.run(name, source, channel, message, work, take_turn)
+        finally:
+            self._turns.pop((name, source), None)
 
     def _address(self, name: str) -> RoleInstanceID:
         return RoleInstanceID(self._ctx.profile.name, name)

@@ -91,6 +91,10 @@ class Events:
         """Return the active subscriptions of local roles."""
         return [each for inlet in self._inlets.all() for each in inlet.all() if each.active]
 
+    def refused(self) -> list[Subscription]:
+        """Return the subscriptions of declared handlers whose sources lack the event."""
+        return [each for inlet in self._inlets.all() for each in inlet.all() if each.refusal]
+
     def has_subscribers(self, origin: ChannelID) -> bool:
         """Return True if any local role has subscribed to that event."""
         return self._inlets.find(origin) is not None
@@ -140,12 +144,8 @@ class Events:
         if origin[0][0] != self._mailbox.name and (gap := inlet.position.arrive(sequence)) is not None:
             self._mailbox.executor.submit(("missed",), lambda _: self.losses.report(inlet, gap))
         for each in inlet.all():
-            if each.one_at_a_time:
-                self._event_dispatch.watch_backlog(each.subscriber)
             job = partial(self._handle, inlet, each, sequence, read, purpose)
-            self._event_dispatch.schedule(
-                each.subscriber, origin[0], EventJob(each.subscriber, origin[1], job, each.one_at_a_time)
-            )
+            self._event_dispatch.schedule_event(EventJob(each.subscriber, *origin, job, each.one_at_a_time))
 
     def _handle(
         self,
@@ -162,16 +162,15 @@ class Events:
         source, channel = inlet.origin
         if subscription.ended:  # a `once` subscription: tell the source in another thread
             self._mailbox.executor.submit(("end", inlet.origin), lambda _: self._end(inlet, [subscription]))
-        if subscription.one_at_a_time:
-            started = _keep_turn
         work = partial(subscription.handler, source, *message)
         name = subscription.subscriber
         account = self._mailbox.account
+        run = self._event_dispatch.run_alone if subscription.one_at_a_time else self._event_dispatch.run
         if purpose or account.log is not None:
-            run = partial(self._event_dispatch.run, name, source, channel, message, work, started)
-            account.run_local((None, purpose), source, (account.actor, name), channel, run)
+            accounted = partial(run, name, source, channel, message, work, started)
+            account.run_local((None, purpose), source, (account.actor, name), channel, accounted)
         else:
-            self._event_dispatch.run(name, source, channel, message, work, started)
+            run(name, source, channel, message, work, started)
 
     def await_handlers(self, deadline: Deadline, role: str | None = None) -> None:
         """Wait until the handlers have begun for all events that were emitted here or have arrived.
@@ -213,7 +212,8 @@ class Events:
     ) -> None:
         """See :meth:`roleml.core.role.base.Role.subscribe`.
 
-        The ``tag`` of a declared handler is its attribute name. It waits for a source that is absent.
+        The ``tag`` of a declared handler is its attribute name. It waits for a source that is absent, or that
+        lacks the event.
         """
         if mode not in ("once", "forever"):
             raise ValueError(f"unknown subscription mode {mode!r}; expected 'once' or 'forever'")
@@ -231,20 +231,59 @@ class Events:
         except (NoSuchRoleError, StatusError):
             self._end(inlet, [subscription])
             raise
-        if not is_new and not inlet.discontinued:
+        if subscription.replacements and not tag:
+            self._log_replacement(subscription)
+        if not is_new and not inlet.discontinued and not any(each.refusal for each in inlet.all()):
             return
         try:
             self._register(name, inlet)
         except Exception as e:
-            if not tag or not isinstance(e, HandlerError | NoSuchRoleError):
+            if not tag or not isinstance(e, HandlerError | NoSuchRoleError | ChannelNotFoundError):
                 self._end(inlet, [subscription])
                 raise
-            logger.info("%s is waiting for %s to be ready: %s", name, origin.source, e)
+            if isinstance(e, ChannelNotFoundError):
+                self._record_refusal(inlet, e)
+            else:
+                logger.info("%s is waiting for %s to be ready: %s", name, origin.source, e)
             if not inlet.registered:
                 inlet.position.interrupt()
             self._mark(inlet)
         if not tag and not subscription.ended and subscription not in inlet.all():
             raise HandlerError(f"the subscription of {name!r} to {origin} ended while it was made")
+
+    def _log_replacement(self, new: Subscription) -> None:
+        """Log that a subscription has ended another one. Only the first of a series is a warning."""
+        with self._ctx.activate():
+            logger.log(
+                logging.WARNING if new.replacements == 1 else logging.INFO,
+                "%s/%s has subscribed to %s again, with another handler or other conditions, which ends its "
+                "earlier subscription. To keep both, declare an @EventHandler for each, or let one handler "
+                "take all these events; to replace one on purpose, unsubscribe first",
+                self._ctx.profile.name,
+                new.subscriber,
+                new.origin,
+            )
+
+    def _record_refusal(self, inlet: Inlet, error: ChannelNotFoundError) -> None:
+        """Report, once for each handler, that a source lacks its event. Declared handlers go on waiting."""
+        with inlet.gate:
+            waiting = () if inlet.registered else inlet.all()  # it may have accepted a later request
+            refused = [each for each in waiting if not each.refusal]
+            for each in waiting:
+                each.refusal = str(error)
+        source, channel = inlet.origin
+        for each in refused:
+            sequel = "; it asks again when that actor restarts" if each.tag else ""
+            logger.error(
+                "%s cannot subscribe to %s of %s: %s%s", each.subscriber, channel, source, error, sequel
+            )
+            self.record_failure(each.subscriber, each.tag or "subscribe()", inlet.origin, error)
+
+    def _withdraw_refusal(self, subscription: Subscription) -> None:
+        subscription.refusal = ""
+        name, tag = subscription.subscriber, subscription.tag
+        logger.info("%s has subscribed to %s, which its source lacked before", name, subscription.origin)
+        self._failures.withdraw(f"{self._ctx.profile.name}/{name}.{tag}", ChannelNotFoundError)
 
     def _register(self, name: str, inlet: Inlet, *, has_reconnected: bool = False) -> None:
         """Ask the source to accept this actor, on behalf of a role. All subscriptions to it then begin.
@@ -276,7 +315,11 @@ class Events:
             raise at_caller(e)  # noqa: B904  # it has its cause
         finally:
             answered.set()
-        inlet.registered = remote
+        with inlet.gate:
+            inlet.registered = remote
+            for each in inlet.all():
+                if each.refusal:
+                    self._withdraw_refusal(each)
         if not inlet.all():  # they have ended in the meantime
             self._end(inlet, ())
         elif remote:
@@ -565,22 +608,17 @@ class Events:
                         inlet.position.doubt()  # it was ready, and may have emitted
                         self._warn_of_last_events(inlet, may_return=True)
                     continue
-                missing = isinstance(e, ChannelNotFoundError)
-                level = logging.ERROR if missing else logging.INFO
-                logger.log(
-                    level, "cannot subscribe to %s of %s: %s", inlet.origin.channel, inlet.origin.source, e
-                )
-                for each in inlet.all() if missing else ():
-                    self.record_failure(each.subscriber, each.tag or "subscribe()", inlet.origin, e)
-                self._lose(inlet, discontinued=missing)
+                if isinstance(e, ChannelNotFoundError):
+                    self._record_refusal(inlet, e)
+                else:
+                    logger.info(
+                        "cannot subscribe to %s of %s: %s", inlet.origin.channel, inlet.origin.source, e
+                    )
+                self._lose(inlet)
 
     def record_failure(self, name: str, tag: str, event: object, error: Exception) -> None:
         """Record that the handler `tag` of the role `name` could not subscribe, and so misses an event."""
         self._failures.add(f"{self._ctx.profile.name}/{name}.{tag}", f"its subscription to {event}", error)
-
-
-def _keep_turn() -> None:
-    """Do not tell the queue that a handler has begun, so that the next one waits for its end."""
 
 
 def _channel_of(target: object, channel_name: str) -> ChannelID:

@@ -69,6 +69,14 @@ class Failures:
         """Record the error of an event handler or the like. `occasion` continues "failed on"."""
         self._add(self._describe(handler, f"{handler} failed on {occasion}", error))
 
+    def withdraw(self, handler: str, error_type: type[Exception]) -> None:
+        """Take back one failure of `add` that has been fixed since, and has cost nothing."""
+        kind = handler, error_type.__name__, False
+        with self._lock:
+            failure = self._failures.pop(kind, None)
+            if failure is not None and failure.number > 1:
+                self._failures[kind] = failure._replace(number=failure.number - 1)
+
     def add_failed_task(self, task_id: str, task: str, caller: str, error: BaseException) -> None:
         """Record the error of a task that has run in this actor, in case its caller never reads it."""
         failure = self._describe_task(task, caller, error)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import math
+import re
 import threading
 import time
 from bisect import bisect_left
@@ -12,6 +14,7 @@ from typing import Any, NamedTuple
 
 from roleml.core.context import Context, ambient_context
 from roleml.messaging.envelope import Address
+from roleml.messaging.server import Request
 from roleml.shared.clock import shared_clock
 
 logger = logging.getLogger("roleml.managers.task")
@@ -25,6 +28,10 @@ MOST_CHARACTERS = 500
 PILE, PILED_S = 32, 1.0
 #: A pile is reported again when it has grown by this factor.
 GROWTH = 4
+#: The number of callers whose last process a channel remembers while it is idle.
+MOST_CALLERS = 1000
+#: The id of a request that names its caller's process. Actors in other languages may choose any id.
+_ID_WITH_PROCESS = re.compile(r"([0-9a-f]{32})-\d+")
 
 
 class Failed(NamedTuple):
@@ -154,28 +161,62 @@ class HandlerStats:
         return self._last
 
 
-class PileUp:
-    """The running tasks of a channel without a limit, with a warning if they start faster than they end.
+class RunningTasks:
+    """The running tasks of a channel, with two warnings.
+
+    One comes if a channel without a limit starts its tasks faster than they end. The other comes once, if a
+    task of a restarted caller runs beside one that its earlier process has left behind.
 
     It needs no lock: each change is a single operation.
     """
 
-    def __init__(self, ctx: Context, where: str) -> None:
+    def __init__(self, ctx: Context, where: str, *, has_limit: bool) -> None:
         self._ctx = ctx
         self._where = where
-        #: the caller and the id of each running task
-        self._running: set[tuple[Address, str]] = set()
-        self._warn_from = PILE
+        #: by caller and id
+        self._running: dict[tuple[Address, str], Request] = {}
+        self._warn_from = math.inf if has_limit else PILE
         self._has_timer = False
+        #: by caller: a process that may have running tasks. Only a task of another one needs a search.
+        self._processes: dict[Address, str] = {}
+        self._has_warned_of_overlap = False
 
-    def add(self, task: tuple[Address, str]) -> None:
-        self._running.add(task)
+    def add(self, task: Request) -> None:
+        if not self._running and len(self._processes) > MOST_CALLERS:
+            self._processes.clear()
+        self._running[task.source, task.id] = task
         if len(self._running) > self._warn_from and not self._has_timer:
             self._has_timer = True
             shared_clock().after(PILED_S, self._warn_if_piled_up)
+        process = _process_of(task)
+        if self._processes.setdefault(task.source, process) != process and not self._has_warned_of_overlap:
+            self._warn_of_overlap(task, process)
 
-    def remove(self, task: tuple[Address, str]) -> None:
-        self._running.discard(task)
+    def remove(self, task: Request) -> None:
+        self._running.pop((task.source, task.id), None)
+
+    def _warn_of_overlap(self, task: Request, process: str) -> None:
+        """Warn if a task runs beside one of another process of its caller, which it has not repeated."""
+        running = [each for each in self._running.copy().values() if each.source == task.source]
+        wanted = [each for each in running if each.cancellation is None or not each.cancellation.cancelled]
+        foreign = [each for each in wanted if _process_of(each) != process]
+        if not foreign:
+            self._processes[task.source] = process
+            return
+        own_keys = {each.key for each in running if each.key and _process_of(each) == process}
+        is_repetition = any(each.key == task.key for each in foreign if each.key)
+        is_wanted = any(each is task for each in wanted)
+        if is_repetition or not is_wanted or all(each.key in own_keys for each in foreign):
+            return
+        self._has_warned_of_overlap = True
+        with self._ctx.activate():
+            logger.warning(
+                "tasks of two processes of %s overlap at %s: that caller was restarted, and its earlier task "
+                "still runs. If both change the same state, such as a model, their results may be wrong; "
+                "declare the task with @rml.Task(concurrency=1), so that the new one waits",
+                "/".join(task.source),
+                self._where,
+            )
 
     def _warn_if_piled_up(self) -> None:
         self._has_timer = False
@@ -191,3 +232,9 @@ class PileUp:
                 self._where,
                 len(running),
             )
+
+
+def _process_of(task: Request) -> str:
+    """Return the id of the process that has sent a task, or an empty string if that is unknown."""
+    parts = _ID_WITH_PROCESS.fullmatch(task.id)
+    return "" if parts is None else parts[1]

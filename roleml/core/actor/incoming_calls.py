@@ -13,7 +13,7 @@ from roleml.core.actor.callers import Callers, require_allowed
 from roleml.core.actor.checkpoints import Checkpoints
 from roleml.core.actor.error_translation import at_caller, log_failure, of_handler
 from roleml.core.actor.failures import Failures
-from roleml.core.actor.handler_stats import HandlerStats, PileUp
+from roleml.core.actor.handler_stats import HandlerStats, RunningTasks
 from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.kept_payloads import NOT_KEPT, REFERENCE, KeptPayload, KeptVersions, PayloadVersion
 from roleml.core.actor.status import RoleStatusManager
@@ -55,8 +55,8 @@ class _Served(NamedTuple):
     control: StatusControl
     #: None if everybody may call it
     callers: Callers | None
-    #: for each task channel that was called, or None for one with a limit
-    pile_ups: dict[str, PileUp | None]
+    #: for each task channel that was called
+    running: dict[str, RunningTasks]
 
 
 class IncomingCalls:
@@ -103,7 +103,7 @@ class IncomingCalls:
         limits = {
             channel: limit for channel, method in cls.tasks.items() if (limit := table.of(method).concurrency)
         }
-        self._roles[name] = _Served(role, address, self._statuses.ctrl(name), callers, dict.fromkeys(limits))
+        self._roles[name] = _Served(role, address, self._statuses.ctrl(name), callers, {})
         self._mailbox.server.limit_tasks(name, limits)
         self._mailbox.transport.bind(name, cls.services, cls.tasks)
 
@@ -239,18 +239,28 @@ class IncomingCalls:
             message_logger.debug(
                 "serving %s for %s: %s.%s with args %s", kind, source, target, channel, message.args
             )
-        pile_up = self._pile_up(served, channel) if request.kind is Kind.TASK else None
+        running = self._running_tasks(served, request) if request.kind is Kind.TASK else None
         save = self._checkpoints.path is not None and _declaration(served.role, channel, kind).checkpoint
-        return partial(self._run, request, ticket, handler, source, message, pile_up, save)
+        return partial(self._run, request, ticket, handler, source, message, running, save)
 
     def _address(self, name: str) -> RoleInstanceID:
         return RoleInstanceID(self._ctx.profile.name, name)
 
-    def _pile_up(self, served: _Served, channel: str) -> PileUp | None:
-        """Return the record of a channel's running tasks. An idle actor has none, to save memory."""
-        if channel in served.pile_ups:
-            return served.pile_ups[channel]
-        return served.pile_ups.setdefault(channel, PileUp(self._ctx, f"{served.address}.{channel}"))
+    def _running_tasks(self, served: _Served, task: Request) -> RunningTasks | None:
+        """Return the record of the tasks on a task's channel, or None if a stored result will answer it.
+
+        An idle actor has no such records, to save memory.
+        """
+        name, channel = task.target[1], task.channel
+        if task.key and self._checkpoints.has_done(
+            TaskName(_as_caller(task.source), name, channel, task.key)
+        ):
+            return None
+        if channel in served.running:
+            return served.running[channel]
+        has_limit = self._mailbox.server.limit_of(task) is not None
+        running = RunningTasks(self._ctx, f"{served.address}.{channel}", has_limit=has_limit)
+        return served.running.setdefault(channel, running)
 
     def _find_for_caller(self, request: Request, kind: str) -> tuple[_Served, MessageHandler]:
         """Return the role and the handler of a request, if its caller may use them now."""
@@ -327,15 +337,15 @@ class IncomingCalls:
         handler: MessageHandler,
         source: RoleInstanceID,
         message: Message,
-        pile_up: PileUp | None,
+        running: RunningTasks | None,
         save: bool,
         started: Started,
     ) -> Any:
         with ticket:
             is_kept = request.kind is Kind.TASK and self._mailbox.transport.keeps_tasks
             children = ended_children() if is_kept else None
-            if pile_up is not None:
-                pile_up.add((request.source, request.id))
+            if running is not None:
+                running.add(request)
             try:
                 return run_handler(
                     self._stats, self._checkpoints, request, handler, source, message, started, save=save
@@ -350,8 +360,8 @@ class IncomingCalls:
                     self._failures.add_failed_task(request.id, task, str(source), error)
                 raise
             finally:
-                if pile_up is not None:
-                    pile_up.remove((request.source, request.id))
+                if running is not None:
+                    running.remove(request)
 
     def _withhold_failure_of_stop(self, request: Request, error: BaseException, children: object) -> None:
         """Leave a failed task to the next process, if the signal that stops this actor may have caused that.

@@ -78,6 +78,10 @@ class Reports:
             "passes": [each._asdict() for each in passes],
             "events_waiting": dict(Counter(job.role for job in self.dispatch.backlog())),
             "missed_events": self.events.losses.counts(),
+            "refused_subscriptions": [
+                {"role": each.subscriber, "source": str(each.origin.source), "channel": each.origin.channel}
+                for each in self.events.refused()[:MOST_WAITING]
+            ],
             "missing_members": self.starting.missing()[:MOST_WAITING],
             "removed": self.mailbox.removals.names(),
             "leaving": [each._asdict() for each in received.leaving],
@@ -320,6 +324,7 @@ _OPTIONAL = {
     "running": _mapping(_mapping(_number)),
     "events_waiting": _mapping(_number),
     "missed_events": _list(_record(role=_text, source=_text, channel=_text, number=_number, exact=_number)),
+    "refused_subscriptions": _list(_record(role=_text, source=_text, channel=_text)),
     "missing_members": _list(_text),
     "removed": _list(_text),
     "leaving": _list(_transfer),

@@ -47,6 +47,10 @@ class Subscription:
     conditions: tuple[Condition, ...] = ()
     mode: EventSubscriptionMode = "forever"
     one_at_a_time: bool = False
+    #: for a declared handler: the error of a source that lacks the event, until a later one has it
+    refusal: str = ""
+    #: the number of earlier subscriptions of its role in a row that were ended by the next one
+    replacements: int = 0
     #: the number of messages emitted before; ``None``: the source has not accepted the subscription (yet)
     since: int | None = field(default=None, init=False)
     #: true after the only message of a ``once`` subscription
@@ -254,8 +258,10 @@ class Inlet:
         """Add or replace a subscription. If an equal one exists, return False and change nothing."""
         key = new.subscriber, new.tag
         old = self._subscriptions.get(key)
-        if old is not None and not old.ended and old.terms == new.terms:
-            return False
+        if old is not None and not old.ended:
+            if old.terms == new.terms:
+                return False
+            new.replacements = old.replacements + 1
         self._subscriptions[key] = new
         return True
 

@@ -34,7 +34,7 @@ from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.prefetch import Consumers, Schedule, Take
 from roleml.messaging.rabbitmq.process import Process
 from roleml.messaging.rabbitmq.redeliveries import Acks
-from roleml.messaging.rabbitmq.steps import Steps, at_once, consume, one, together
+from roleml.messaging.rabbitmq.steps import Steps, at_once, consume, delete_unused, one, together
 from roleml.messaging.rabbitmq.topology import OWN_ENDPOINT, Endpoint
 from roleml.shared.deadline import StopDeadline
 
@@ -80,6 +80,10 @@ class Consumer:
         self._open: set[str] = set()
         #: removed roles whose queues for tasks still exist, because there was no connection
         self._removed: dict[str, Endpoint] = {}
+        #: by open role: the kinds of channels that it lacks, but whose queues its earlier code may have left
+        self._outdated: dict[str, list[Kind]] = {}
+        #: true from the start of the actor's roles until they stop
+        self.is_in_service = False
         self._events: set[tuple[str, str]] = set()
         #: whether tasks for the actor itself may remain in its inbox after it has left
         self._has_own_tasks = False
@@ -113,19 +117,28 @@ class Consumer:
     def open(self, name: str) -> None:
         """Start receiving the tasks of a role."""
         with self._lock:
-            has_tasks = name not in self._open and bool(self._endpoints.get(name, _NOTHING).tasks)
+            endpoint = None if name in self._open else self._endpoints.get(name)
             self._open.add(name)
-        if has_tasks:
+        if endpoint is None:
+            return
+        if endpoint.tasks:
             if name != OWN_ENDPOINT:  # immediately, since the operation may wait for others
                 _, tag = self._queue_and_tag(name, Kind.TASK)
                 self._connection.post(self._inbound.early_requests.open, name, tag)
             self._operations.run(lambda admin: self._consume_tasks(admin, name), self._stop)
+        lacking = [kind for kind in (Kind.SERVICE, Kind.TASK) if not endpoint.channels_of(kind)]
+        if lacking and name != OWN_ENDPOINT:  # the role's start need not wait for this
+            self._outdated[name] = lacking
+            self._operations.begin(partial(self._retire_queues, name=name), lambda _: None, repeat=False)
 
     def unbind(self, name: str, *, keep_tasks: bool) -> None:
         """Stop accepting requests for a role, and delete its event channels."""
         with self._lock:
             was_open = name in self._open
             self._open.discard(name)
+            self._outdated.pop(name, None)
+            if keep_tasks:
+                self.is_in_service = False
             endpoint = self._endpoints.pop(name, None)
             if (
                 endpoint is not None
@@ -227,6 +240,7 @@ class Consumer:
             yield from self._bind(admin, name, endpoint, _NOTHING)
             if endpoint.tasks and name in opened:
                 yield from self._consume_tasks(admin, name)
+            yield from self._retire_queues(admin, name)
         for name, endpoint in self._removed.copy().items():
             if name not in endpoints:
                 yield from self._drain(admin, name, endpoint)
@@ -256,6 +270,29 @@ class Consumer:
         yield from self._bind(admin, name, endpoint, _NOTHING)  # the queue may have expired
         yield from self._bind(admin, name, _NOTHING, endpoint)
         yield from self._consume_tasks(admin, name)
+
+    def _retire_queues(self, admin: pika.channel.Channel, name: str) -> Steps:
+        """Delete the queues that earlier code of a role has left, so that the broker returns their requests.
+
+        One with requests is consumed instead, and the role refuses them. A later process deletes it.
+        """
+        kinds = self._outdated.get(name, [])
+        for kind in tuple(kinds):
+            queue, tag = self._queue_and_tag(name, kind)
+            if self._consumes(tag) or self._endpoints.get(name, _NOTHING).channels_of(kind):
+                continue
+            # The broker logs no error for the conditional deletion of a missing queue. But for a replicated
+            # queue, it closes the connection, so the attempt after a reconnection has no condition.
+            is_classic = not self._connection.on_cluster and self.ready
+            delete = one("queue_delete", queue, if_empty=True) if is_classic else delete_unused(queue)
+            error = yield self._operations.channels.aside(delete)
+            if self._outdated.get(name) is not kinds:  # the role has ended meanwhile
+                return
+            if error is None or is_missing_queue(error):
+                kinds.remove(kind)
+            elif isinstance(error, MsgConnectionError) or reply_code(error) == PRECONDITION_FAILED:
+                consume_queue = self._consume_tasks if kind is Kind.TASK else self._consume_services
+                yield from consume_queue(admin, name)
 
     def _take_name(self, admin: pika.channel.Channel, *, again: bool) -> Steps:
         """Lock the actor's name, unless another process has it. Raises ``MsgConnectionError``."""
@@ -298,8 +335,22 @@ class Consumer:
 
     def serves(self, request: Envelope) -> bool:
         endpoint = self._endpoints.get(request.target[1], _NOTHING)
-        channels = endpoint.tasks if request.kind is Kind.TASK else endpoint.services
-        return request.kind is Kind.CONTROL or request.channel in channels
+        return request.kind is Kind.CONTROL or request.channel in endpoint.channels_of(request.kind)
+
+    def lacks_role(self, request: Envelope) -> bool:
+        is_for_role = request.kind is not Kind.CONTROL and request.target[1] != OWN_ENDPOINT
+        return self.is_in_service and is_for_role and request.target[1] not in self._endpoints
+
+    def delete_services(self, request: Envelope, take_answer: Callable[[bool], None]) -> None:
+        is_deleted = False
+
+        def delete(admin: pika.channel.Channel) -> Steps:
+            nonlocal is_deleted
+            if self.lacks_role(request):
+                yield partial(admin.queue_delete, topology.queue_of(request))
+                is_deleted = True
+
+        self._operations.begin(delete, lambda _: take_answer(is_deleted), repeat=False)
 
     def check_drained(self, request: Envelope, take_answer: Callable[[bool], None]) -> None:
         role = OWN_ENDPOINT if request.kind is Kind.CONTROL else request.target[1]
@@ -383,10 +434,13 @@ class Consumer:
         if endpoint.services and not old.services and name != OWN_ENDPOINT:
             if endpoint.tasks:
                 self._inbound.early_requests.declare(name)
-            queue, tag = self._queue_and_tag(name, Kind.SERVICE)
-            if not self._consumes(tag):
-                take = self._prepare(queue, tag, has_window=False)
-                yield from consume(self._channel, queue, take, consumer_tag=tag)
+            yield from self._consume_services(admin, name)
+
+    def _consume_services(self, admin: pika.channel.Channel, name: str) -> Steps:
+        queue, tag = self._queue_and_tag(name, Kind.SERVICE)
+        if not self._consumes(tag):
+            take = self._prepare(queue, tag, has_window=False)
+            yield from consume(self._channel, queue, take, consumer_tag=tag)
 
     def _consume_tasks(self, admin: pika.channel.Channel, name: str) -> Steps:
         queue, tag = self._queue_and_tag(name, Kind.TASK)
@@ -409,12 +463,12 @@ class Consumer:
     def _unbind(
         self, admin: pika.channel.Channel, name: str, endpoint: Endpoint, *, keep_tasks: bool, was_open: bool
     ) -> Steps:
-        if endpoint.services and name != OWN_ENDPOINT:
-            queue, tag = self._queue_and_tag(name, Kind.SERVICE)
+        queue, tag = self._queue_and_tag(name, Kind.SERVICE)
+        if name != OWN_ENDPOINT and (endpoint.services or self._consumes(tag)):
             yield from self._consumers.cancel(tag)
             yield partial(admin.queue_delete, queue)
-        if endpoint.tasks:
-            queue, tag = self._queue_and_tag(name, Kind.TASK)
+        queue, tag = self._queue_and_tag(name, Kind.TASK)
+        if endpoint.tasks or (name != OWN_ENDPOINT and was_open and self._consumes(tag)):
             if name == OWN_ENDPOINT:
                 self._has_own_tasks = keep_tasks
                 if not keep_tasks:

@@ -2,6 +2,9 @@
 
 The broker has confirmed each of these requests. So one is gone if it is neither in this process, nor in its
 queue, nor on the line between the two. The search takes nothing from the queue, and adds nothing to it.
+
+The queues of a role outlive its process, and the next one may lack that role. Its tasks then wait, since it
+may yet be deployed, and their caller is told why. Its service requests fail.
 """
 
 from __future__ import annotations
@@ -10,7 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from roleml.messaging.envelope import Envelope, Kind
+from roleml.messaging.codec import Codec
+from roleml.messaging.envelope import NO_ROLE, Answer, Envelope, Kind
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.call_order import EarlyRequests
 from roleml.messaging.rabbitmq.connection import Connection
@@ -27,6 +31,12 @@ class Queues(Protocol):
 
     def serves(self, request: Envelope) -> bool:
         """Return true if a role of the actor has the channel of a request."""
+
+    def lacks_role(self, request: Envelope) -> bool:
+        """Return true if the actor has started, and does not host the role of a request."""
+
+    def delete_services(self, request: Envelope, take_answer: Callable[[bool], None]) -> None:
+        """Delete the queue of a service request whose role is missing. The answer is false in doubt."""
 
     def check_drained(self, request: Envelope, take_answer: Callable[[bool], None]) -> None:
         """Find out whether all messages from the queue of a request have arrived. In doubt, they have not."""
@@ -60,7 +70,10 @@ class LostRequests:
                 missing.append(request)
         if missing and len(self._ledger.missing) < REMEMBERED:
             self._ledger.missing.update(dict.fromkeys(map(_key_of, missing), True))
-            self.queues.check_drained(missing[0], partial(self._look_again, missing))
+            if missing[0].kind is Kind.SERVICE and self.queues.lacks_role(missing[0]):
+                self.queues.delete_services(missing[0], partial(self._conclude, missing))
+            else:
+                self.queues.check_drained(missing[0], partial(self._look_again, missing))
 
     def _search_earlier_tasks(self, requests: list[Envelope]) -> None:
         """Deliver the overdue service requests that wait for a task which is no longer in its queue."""
@@ -82,6 +95,14 @@ class LostRequests:
             self._connection.after(SECOND_LOOK_S, look)
         else:
             self._conclude(requests, is_drained)
+            if requests[0].kind is Kind.TASK and self.queues.lacks_role(requests[0]):
+                self._report_missing_role(requests[0])
+
+    def _report_missing_role(self, task: Envelope) -> None:
+        notice = Envelope(
+            Kind.ACCEPTED, task.id, task.target, task.source, task.channel, answer=Answer.STORED, key=NO_ROLE
+        )
+        self._outbound.send([notice], Codec().encode(None))
 
     def _conclude(self, requests: list[Envelope], is_drained: bool) -> None:
         for request in requests:

@@ -52,6 +52,10 @@ class Endpoint(NamedTuple):
     services: tuple[str, ...] = ()
     tasks: tuple[str, ...] = ()
 
+    def channels_of(self, kind: Kind) -> tuple[str, ...]:
+        """Return its tasks, or else its services."""
+        return self.tasks if kind is Kind.TASK else self.services
+
 
 class Binding(NamedTuple):
     """A binding of the queue of a process."""

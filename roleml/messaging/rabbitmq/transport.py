@@ -207,6 +207,7 @@ class RabbitTransport(Transport):
 
     def announce(self, state: Presence) -> None:
         if self._started:
+            self._consumer.is_in_service |= state is Presence.READY
             self._process.monitor.announce(self.name, state.value)
 
     def is_dormant(self, address: Address) -> bool:
