@@ -4,8 +4,11 @@ A seed fixes the workload and the faults of a history, but not their timing. Exa
 
     0-99                                  a hundred seeds
     7 --faults 2+3:cut:a 4+1:kill:b       the workload of one seed, with START+SECONDS:KIND:VICTIM
+    0-199 --edits                         restarts with other code, under a light load
     0-9 --cluster                         on three nodes
     0-9 --released a                      the actor `a` has the last release
+
+Without ARGS, ten seeds run with the same code, and ten with --edits.
 
 The logs of each history stay in a folder of their own. The exit code is 1 if a history has a violation.
 
@@ -28,8 +31,8 @@ from tests.broker.fixtures import choose_server
 from tests.broker.node import Node
 from tests.faults.histories.history import History
 from tests.faults.histories.rules import check
-from tests.faults.histories.running import Plan, run_histories
-from tests.faults.histories.schedule import ACTORS, SEEDS_PER_BROKER, Fault, faults_of
+from tests.faults.histories.running import EDITED, Plan, run_histories
+from tests.faults.histories.schedule import ACTORS, SEEDS_PER_BROKER, Fault, faults_of, restarts_of
 from tests.released.conftest import extract_package
 from tests.released.releases import LAST_RELEASE
 
@@ -43,7 +46,8 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="make histories", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("seeds", nargs="*", type=seeds_in, default=[range(10)], help="numbers and ranges")
+    parser.add_argument("seeds", nargs="*", type=seeds_in, help="numbers and ranges")
+    parser.add_argument("--edits", action="store_true", help="give each new process other channels")
     parser.add_argument("--faults", nargs="+", type=Fault.parse, help="these faults, instead of the seed's")
     parser.add_argument("--cluster", action="store_true", help="use three nodes")
     parser.add_argument(
@@ -62,7 +66,8 @@ def parse_arguments() -> argparse.Namespace:
 def print_history(history: History) -> None:
     """Print the schedule of a history, and the first case of each rule that it has broken."""
     (begin,) = history["begin"]
-    print(f"{begin.seed} --faults {' '.join(begin.faults)}", flush=True)
+    edits = " --edits" if history["code"] else ""
+    print(f"{begin.seed}{edits} --faults {' '.join(begin.faults)}", flush=True)
     violations = [finding for finding in check(history) if finding.is_violation]
     for rule, count in Counter(finding.rule for finding in violations).items():
         first = next(finding for finding in violations if finding.rule == rule)
@@ -86,15 +91,23 @@ def run_seeds(arguments: argparse.Namespace, folder: Path) -> list[History]:
     packages = dict.fromkeys(arguments.released, str(folder / "released"))
     if packages:
         extract_package(LAST_RELEASE, folder / "released")
-    seeds = sorted({seed for each in arguments.seeds for seed in each})
+    seeds = sorted({seed for each in arguments.seeds or [range(10)] for seed in each})
+    is_default = not (arguments.seeds or arguments.edits or arguments.faults or packages)
+    kinds = (False, True) if is_default else (arguments.edits,)
+    batches = [list(batch) for _, batch in itertools.groupby(seeds, lambda seed: seed // SEEDS_PER_BROKER)]
+
+    def plan_of(seed: int, *, has_edits: bool) -> Plan:
+        if has_edits:
+            return Plan(
+                folder / f"edits-{seed}", seed, arguments.faults or restarts_of(seed), packages, EDITED
+            )
+        return Plan(folder / f"seed-{seed}", seed, arguments.faults or faults_of(seed), packages)
+
     histories = []
     with cluster(choose_server()) if arguments.cluster else Node(choose_server()) as broker:
         print(f"RabbitMQ {broker.version()}; the logs are in {folder}", flush=True)
-        for _, batch in itertools.groupby(seeds, lambda seed: seed // SEEDS_PER_BROKER):
-            plans = [
-                Plan(folder / f"seed-{seed}", seed, arguments.faults or faults_of(seed), packages)
-                for seed in batch
-            ]
+        for has_edits, batch in itertools.product(kinds, batches):
+            plans = [plan_of(seed, has_edits=has_edits) for seed in batch]
             for history in run_histories(broker, plans):
                 print_history(history)
                 histories.append(history)

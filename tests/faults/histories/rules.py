@@ -37,13 +37,14 @@ def check(history: History) -> list[Finding]:
     checks = (
         check_calls_end,
         check_runs,
-        check_failures,
         check_order,
-        check_concurrency,
-        check_events,
         check_processes,
         check_leftovers,
     )
+    if history["code"]:  # the actors return with other code
+        checks += (check_outcomes_of_edited_calls, check_events_of_edited_sources)
+    else:
+        checks += (check_failures, check_concurrency, check_events)
     return [finding for each in checks for finding in each(history)]
 
 
@@ -248,6 +249,65 @@ class _Subscription:
         if has_source_ended and has_restarted:
             return self._finding("events are missed, and both ends are gone", details, is_violation=False)
         return self._finding("events are missed without a warning", details)
+
+
+# ---- restarts with other code
+
+
+def is_refusal(end: Entry) -> bool:
+    """Return True if a call has failed because its callee lacks that channel."""
+    return end.error.startswith("ChannelNotFoundError")
+
+
+def _last_code(history: History) -> dict[str, Entry]:
+    """Return the code of each actor's last process."""
+    return {actor_of(code.process): code for code in history["code"] if history.is_alive(code.process)}
+
+
+def check_outcomes_of_edited_calls(history: History) -> Iterator[Finding]:
+    """The last calls end as on a new broker, and an earlier task fails only if some code lacks it."""
+    last_code = _last_code(history)
+    for call in history.calls:
+        request = call.request
+        for end in call.ends:
+            if end.time > history.end_time(end.process):
+                continue
+            details = f"{call} of {request.channel}: {end.error or 'a result'}"
+            codes = [code for code in history["code"] if actor_of(code.process) == request.callee]
+            # A process that is killed early may have changed its queues, and yet have logged nothing.
+            is_code_known = len(codes) == int(codes[-1].process[1:])
+            is_always_served = all(code.channels[request.channel] == request.kind for code in codes)
+            if request.is_last and request.callee in last_code:
+                is_served = last_code[request.callee].channels[request.channel] == request.kind
+                if bool(end.error) if is_served else not is_refusal(end):
+                    yield Finding("a call ends unlike on a new broker", call.actors, details)
+            elif call.is_task and end.error and is_always_served and is_code_known:
+                yield Finding("a task fails", call.actors, details)
+            elif is_refusal(end):
+                yield Finding("a call is refused by other code", call.actors, details, False)
+
+
+def check_events_of_edited_sources(history: History) -> Iterator[Finding]:
+    """Each declared handler hears a source that has its event: from its first one, if that started later."""
+    last_code = _last_code(history)
+    received = {(event.process, event.id) for event in history["receive"]}
+    for source, subscriber in itertools.permutations(last_code.values(), 2):
+        actors = actor_of(source.process) + actor_of(subscriber.process)
+        is_later = history.start_time(subscriber.process) < _last_exit_time(history, actors[0])
+        for channel in (name for name, kind in source.channels.items() if kind == "event"):
+            details = f"{channel} of {source.process} at {subscriber.process}"
+            emitted = [
+                each for each in history["emit"] if (each.process, each.channel) == (source.process, channel)
+            ]
+            heard = [each for each in emitted if (subscriber.process, each.id) in received]
+            if not any(each.is_last for each in heard):
+                yield Finding(DEAD_SUBSCRIPTION, actors, details)
+            elif is_later and heard[0] is not emitted[0] and not any(map(history.has_disturbed_link, actors)):
+                yield Finding("the first events of a later source are missed", actors, details)
+
+
+def _last_exit_time(history: History, actor: str) -> float:
+    return max((each.time for each in history["exit"] if actor_of(each.process) == actor), default=-math.inf)
 
 
 # ---- processes

@@ -22,6 +22,8 @@ from tests.faults.histories.machine import WORLD_LOG, Machine
 from tests.faults.histories.schedule import ACTORS, BROKER, Fault
 from tests.programs import ROOT
 
+#: the `Plan.workloads` of actors that return with other code
+EDITED = dict.fromkeys(ACTORS, Path(__file__).with_name("edited.py"))
 START_TIMEOUT_S = 120
 #: longer than the two minutes after which a silent transfer fails
 CALLS_TIMEOUT_S = 150
@@ -92,7 +94,8 @@ class _World:
         _write_application(plan)
         self._machines = {}
         for actor in ACTORS:
-            machine = Machine(actor, plan.folder, {"PYTHONPATH": plan.packages.get(actor, str(ROOT))})
+            environment = {"PYTHONPATH": plan.packages.get(actor, str(ROOT)), "HISTORY_SEED": str(plan.seed)}
+            machine = Machine(actor, plan.folder, environment)
             self._machines[actor] = stack.enter_context(machine.running(broker, self._vhost))
 
     def record(self, what: str, **facts: object) -> None:
@@ -192,11 +195,11 @@ def _write_application(plan: Plan) -> None:
 
 
 def _have_all_answered(history: History, since: float) -> bool:
-    """Return True if each actor has got a result from each other one, for a call after this time."""
+    """Return True if each actor has got an answer from each other one, for a call after this time."""
     pairs = {
         (actor_of(call.request.process), call.request.callee)
         for call in history.calls
-        if call.request.time > since and any(not end.error for end in call.ends)
+        if call.request.time > since and any(not end.error or rules.is_refusal(end) for end in call.ends)
     }
     return pairs == set(itertools.permutations(ACTORS, 2))
 

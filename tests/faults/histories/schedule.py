@@ -65,6 +65,22 @@ def faults_of(seed: int) -> list[Fault]:
     return sorted([*faults, *_broker_faults_of(seed // SEEDS_PER_BROKER)])
 
 
+def restarts_of(seed: int) -> list[Fault]:
+    """Return three to six restarts within 10 s, for actors that return with other code.
+
+    A third of the seeds add a fault of a link, and some add one of the broker.
+    """
+    draw = random.Random(f"restarts {seed}")
+    kinds = draw.choices(ENDING_FAULTS, k=draw.randint(3, 6))
+    if draw.random() < 1 / 3:
+        kinds.append(draw.choice(["reset", "reset-first", "reset-last", "cut"]))
+    faults = [
+        Fault(round(draw.uniform(1, 11), 1), draw.choice(ACTOR_FAULTS[kind]), kind, draw.choice("aabbc"))
+        for kind in kinds
+    ]
+    return sorted([*faults, *_broker_faults_of(seed // SEEDS_PER_BROKER)])
+
+
 def _broker_faults_of(batch: int) -> list[Fault]:
     """Return a fault for every second batch. The kinds take turns."""
     if batch % 2 == 0:

@@ -79,10 +79,8 @@ class _Warnings(logging.Handler):
         self._record("warning", text=self.format(record))
 
 
-class Workload(rml.Role, rml.Runnable):
-    tick = rml.Event()
-    tagged = rml.Event()
-    rare = rml.Event()
+class Participant(rml.Role, rml.Runnable):
+    """A role without channels that follows the phases of a history. A subclass says what it sends."""
 
     def __init__(self, seed: int, peers: list[str]) -> None:
         super().__init__()
@@ -100,30 +98,31 @@ class Workload(rml.Role, rml.Runnable):
     def _new_id(self) -> str:
         return f"{self._process}-{next(self._numbers)}"
 
-    # ---- the load
+    def _lanes(self) -> list[tuple[Callable[[str, random.Random], None], str, float]]:
+        """Return the step, the name and the mean pause of each thread, whose messages have an order."""
+        raise NotImplementedError
+
+    def _send_last_messages(self) -> None:
+        raise NotImplementedError
 
     def run(self) -> None:
         self._record("up")
         if not self._wait_for_phase(BUSY):
             return
-        # Each lane is a thread, so the order of its calls or events is known.
-        lanes = [(self._call_peer, peer, 1.0) for peer in self._peers]
-        lanes += [(self._call_group, "group", 5.0)]
-        lanes += [(self._emit, channel, pause_s) for channel, pause_s in EVENT_PAUSES_S.items()]
+        lanes = self._lanes()
         with ThreadPoolExecutor(len(lanes)) as pool:
             for running in [pool.submit(self._repeat, *lane) for lane in lanes]:
                 running.result()
         if self._wait_for_phase(SETTLED):
-            self._emit_last_events()
+            self._answer_requests_for_last_messages()
 
-    def _emit_last_events(self) -> None:
+    def _answer_requests_for_last_messages(self) -> None:
         answered_size = None
         while not self._stopped.wait(0.2):
             size = Path(SETTLED).stat().st_size
             if size != answered_size:
                 answered_size = size
-                for channel in EVENT_PAUSES_S:
-                    self._emit_event(channel, nbytes=20, is_wanted=True, is_last=True)
+                self._send_last_messages()
 
     def stop(self) -> None:
         self._stopped.set()
@@ -139,6 +138,21 @@ class Workload(rml.Role, rml.Runnable):
         draw = random.Random(f"{self._seed} {self._process} {lane}")
         while not self._stopped.wait(draw.uniform(0, 2 * pause_s)) and not Path(QUIET).exists():
             step(lane, draw)
+
+
+class Workload(Participant):
+    tick = rml.Event()
+    tagged = rml.Event()
+    rare = rml.Event()
+
+    def _lanes(self) -> list[tuple[Callable[[str, random.Random], None], str, float]]:
+        lanes = [(self._call_peer, peer, 1.0) for peer in self._peers]
+        lanes += [(self._call_group, "group", 5.0)]
+        return lanes + [(self._emit, channel, pause_s) for channel, pause_s in EVENT_PAUSES_S.items()]
+
+    def _send_last_messages(self) -> None:
+        for channel in EVENT_PAUSES_S:
+            self._emit_event(channel, nbytes=20, is_wanted=True, is_last=True)
 
     # ---- calling
 
