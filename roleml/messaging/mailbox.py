@@ -624,9 +624,9 @@ class Mailbox:
         self._peers.record_presence(actor, state)
         self.account.record_presence(actor, is_down=state is Presence.DOWN)
         if state is Presence.DOWN:
-            kept = Kind.TASK if keeps_tasks else None
+            kept = Kind.TASK if keeps_tasks else None  # but a returned task only waits for its explanation
             self._fail_all(
-                lambda pending: pending.target[0] == actor and pending.kind is not kept,
+                lambda pending: pending.target[0] == actor and (pending.kind is not kept or pending.returned),
                 f"actor {actor} left before {{pending}} answered",
             )
 

@@ -93,7 +93,7 @@ class Events:
 
     def refused(self) -> list[Subscription]:
         """Return the subscriptions of declared handlers whose sources lack the event."""
-        return [each for inlet in self._inlets.all() for each in inlet.all() if each.refusal]
+        return [each for inlet in self._inlets.all() for each in inlet.all() if each.is_refused]
 
     def has_subscribers(self, origin: ChannelID) -> bool:
         """Return True if any local role has subscribed to that event."""
@@ -233,7 +233,7 @@ class Events:
             raise
         if subscription.replacements and not tag:
             self._log_replacement(subscription)
-        if not is_new and not inlet.discontinued and not any(each.refusal for each in inlet.all()):
+        if not is_new and not inlet.discontinued and not any(each.is_refused for each in inlet.all()):
             return
         try:
             self._register(name, inlet)
@@ -268,9 +268,9 @@ class Events:
         """Report, once for each handler, that a source lacks its event. Declared handlers go on waiting."""
         with inlet.gate:
             waiting = () if inlet.registered else inlet.all()  # it may have accepted a later request
-            refused = [each for each in waiting if not each.refusal]
+            refused = [each for each in waiting if not each.is_refused]
             for each in waiting:
-                each.refusal = str(error)
+                each.is_refused = True
         source, channel = inlet.origin
         for each in refused:
             sequel = "; it asks again when that actor restarts" if each.tag else ""
@@ -278,12 +278,6 @@ class Events:
                 "%s cannot subscribe to %s of %s: %s%s", each.subscriber, channel, source, error, sequel
             )
             self.record_failure(each.subscriber, each.tag or "subscribe()", inlet.origin, error)
-
-    def _withdraw_refusal(self, subscription: Subscription) -> None:
-        subscription.refusal = ""
-        name, tag = subscription.subscriber, subscription.tag
-        logger.info("%s has subscribed to %s, which its source lacked before", name, subscription.origin)
-        self._failures.withdraw(f"{self._ctx.profile.name}/{name}.{tag}", ChannelNotFoundError)
 
     def _register(self, name: str, inlet: Inlet, *, has_reconnected: bool = False) -> None:
         """Ask the source to accept this actor, on behalf of a role. All subscriptions to it then begin.
@@ -317,9 +311,14 @@ class Events:
             answered.set()
         with inlet.gate:
             inlet.registered = remote
-            for each in inlet.all():
-                if each.refusal:
-                    self._withdraw_refusal(each)
+            refused = [each for each in inlet.all() if each.is_refused]
+            for each in refused:
+                each.is_refused = False
+        for each in refused:
+            logger.info(
+                "%s has subscribed to %s, which its source lacked before", each.subscriber, inlet.origin
+            )
+            self._failures.withdraw(f"{me.actor_name}/{each.subscriber}.{each.tag}", ChannelNotFoundError)
         if not inlet.all():  # they have ended in the meantime
             self._end(inlet, ())
         elif remote:

@@ -47,8 +47,8 @@ class Subscription:
     conditions: tuple[Condition, ...] = ()
     mode: EventSubscriptionMode = "forever"
     one_at_a_time: bool = False
-    #: for a declared handler: the error of a source that lacks the event, until a later one has it
-    refusal: str = ""
+    #: true from the answer of a source that lacks the event, until a later one has it
+    is_refused: bool = False
     #: the number of earlier subscriptions of its role in a row that were ended by the next one
     replacements: int = 0
     #: the number of messages emitted before; ``None``: the source has not accepted the subscription (yet)

@@ -13,7 +13,7 @@ from roleml.core.actor.event_dispatch import BoundedThreads, EventJob
 from roleml.core.role.base import Role
 from roleml.core.role.channels import EventHandler
 from roleml.shared.deadline import Deadline
-from tests.actors import DEADLINE_S, Actors, Emitter, in_thread, wait_until
+from tests.actors import DEADLINE_S, Actors, Emitter, Gate, in_thread, wait_until
 
 LIMIT = 4
 
@@ -173,3 +173,38 @@ def test_a_second_stop_shortens_the_wait_for_a_backlog(actors: Actors) -> None:
         awaited.result(DEADLINE_S)
     finally:
         gate.set()
+
+
+class Adopter(Role):
+    """A role whose handler of `news` takes one event at a time."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.gate = Gate()
+
+    @EventHandler("emitter", "news", one_at_a_time=True)
+    def adopt(self, *_: Any) -> None:
+        self.gate.pass_through()
+
+    @EventHandler("emitter", "other-news")
+    def note(self, *_: Any) -> None: ...
+
+
+@pytest.mark.parametrize("channel", ["news", "other_news"])
+def test_an_event_that_waits_long_for_its_turn_is_reported_once(
+    actors: Actors, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, channel: str
+) -> None:
+    monkeypatch.setattr(event_dispatch, "STALE_S", 0.3)  # several looks at the backlog, without a new event
+    emitter, adopter = Emitter(), Adopter()
+    actor = actors.start("A", {"emitter": emitter, "adopter": adopter})
+    emitter.news.emit()
+    adopter.gate.entered()
+    for _ in range(3):
+        getattr(emitter, channel).emit()
+    wait_until(lambda: "has waited" in caplog.text)
+    adopter.gate.open()
+    actor.stop()
+    (warning,) = [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
+    assert f"an event of A/emitter.{channel.replace('_', '-')} has waited" in warning
+    assert "handler of 'news' at A/adopter" in warning
+    assert "rml.LatestValue" in warning
