@@ -126,7 +126,7 @@ class Learner(rml.Role):
     model: rml.Element[Trainable] = rml.Element(Trainable)
     stack: rml.Element[tuple] = rml.Element(tuple)
 
-    @rml.Task(expand=True)
+    @rml.Task(expand=True, concurrency=1)
     def improve(self, _caller: rml.RoleInstanceID, weights: np.ndarray, passes: int) -> dict[str, Any]:
         model, (pixels, labels) = self.model(), self.stack()
         model.weights = weights

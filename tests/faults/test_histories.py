@@ -9,10 +9,12 @@ import pytest
 
 from tests.faults.histories.history import History
 from tests.faults.histories.rules import DEAD_SUBSCRIPTION, check
-from tests.faults.histories.running import Plan, run_histories
-from tests.faults.histories.schedule import ACTORS, BROKER, SEEDS_PER_BROKER, Fault, faults_of
+from tests.faults.histories.running import EDITED, Plan, run_histories
+from tests.faults.histories.schedule import ACTORS, BROKER, SEEDS_PER_BROKER, Fault, faults_of, restarts_of
 
 PLANTED_BUGS = Path(__file__).with_name("histories") / "planted_bugs.py"
+#: In these, a role loses its last task, and a source gains an event after its subscribers have started.
+SEEDS = (4, 5, 8)
 
 
 def violated_rules(history: History) -> set[str]:
@@ -38,6 +40,16 @@ def test_short_histories_break_no_rule_unless_bugs_are_planted(breakable_node, t
         "events are missed without a warning",
     }
     assert found <= violated_rules(flawed)
+
+
+@pytest.mark.cold_starts
+@pytest.mark.timeout(600)
+def test_restarts_with_other_code_break_no_rule(breakable_node, tmp_path: Path) -> None:
+    plans = [Plan(tmp_path / str(seed), seed, restarts_of(seed), workloads=EDITED) for seed in SEEDS]
+    for history in run_histories(breakable_node, plans):
+        assert [finding for finding in check(history) if finding.is_violation] == []
+        assert len(history["code"]) > len(ACTORS)
+        assert all(history[what] for what in ("start", "receive"))
 
 
 def test_the_text_of_a_schedule_replays_it_and_neighbouring_seeds_share_the_brokers_fault() -> None:
@@ -105,3 +117,43 @@ def test_each_rule_finds_its_fault_in_a_written_history(rule: str | None, entrie
     history = History({**entry, "time": 10.0 * at} for at, entry in enumerate([*start, *entries]))
     # These histories have no last events.
     assert violated_rules(history) == {DEAD_SUBSCRIPTION, rule} - {None}
+
+
+def code(process: str, kind: str | None) -> dict[str, Any]:
+    return {"what": "code", "process": process, "channels": {"first": kind}}
+
+
+def edited_call(*, is_last: bool) -> dict[str, Any]:
+    return call(0) | {"channel": "first", "is_last": is_last}
+
+
+def first_event(what: str, number: int, process: str) -> dict[str, Any]:
+    return step(what, number, process, channel="first", is_last=number == 1)
+
+
+RESTART = [kill("b1"), step("exit", 0, code=-9), {"what": "up", "process": "b2"}]
+REFUSED = step("end", 0, "a1", error="ChannelNotFoundError: b/node has no task")
+EMITTED = [code("b2", "event"), first_event("emit", 0, "b2"), first_event("emit", 1, "b2")]
+
+
+@pytest.mark.parametrize(
+    ("rule", "entries"),
+    [
+        (None, [code("b2", "service"), edited_call(is_last=True), REFUSED]),
+        (None, [*EMITTED, first_event("receive", 0, "a1"), first_event("receive", 1, "a1")]),
+        ("a call never ends", [code("b2", None), edited_call(is_last=False)]),
+        ("a task fails", [code("b2", "task"), edited_call(is_last=False), REFUSED]),
+        ("a call ends unlike on a new broker", [code("b2", "task"), edited_call(is_last=True), REFUSED]),
+        (
+            "a call ends unlike on a new broker",
+            [code("b2", None), edited_call(is_last=True), step("end", 0, "a1", error="HandlerError: lost")],
+        ),
+        (DEAD_SUBSCRIPTION, EMITTED),
+        ("the first events of a later source are missed", [*EMITTED, first_event("receive", 1, "a1")]),
+    ],
+)
+def test_each_rule_for_other_code_finds_its_fault(rule: str | None, entries: list[dict]) -> None:
+    start = [{"what": "up", "process": "a1"}, code("a1", None), {"what": "up", "process": "b1"}]
+    entries = [*start, code("b1", "task"), *RESTART, *entries]
+    history = History({**entry, "time": 10.0 * at} for at, entry in enumerate(entries))
+    assert violated_rules(history) == {rule} - {None}
