@@ -44,8 +44,7 @@ def test_an_event_that_has_waited_a_minute_is_reported_once(tmp_path, monkeypatc
     profiles = [{"name": "edge", **worker}, {"name": "centre", "roles": {"learner": learner}}]
     save_yaml(tmp_path / "app.yaml", {"profiles": profiles})
     assert main(["simulate", "app.yaml", "--clock", "virtual"]) == 0
-    output = " ".join("".join(capfd.readouterr()).split())
-    found = re.findall(
-        r"an event of centre/learner\.weights has waited 6[0-3] s .*? rml\.LatestValue", output
-    )
-    assert len(found) == output.count("has waited") == warnings
+    lines = [line for line in "".join(capfd.readouterr()).splitlines() if "WARNING |" in line]
+    assert len(lines) == warnings
+    for line in lines:
+        assert re.search(r"an event of centre/learner\.weights has waited 6[0-3] s .* rml\.LatestValue", line)

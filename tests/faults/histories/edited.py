@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import random
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ import roleml.essentials as rml
 #: With so few, a role often loses its last task, its last service, or its last channel.
 CHANNELS = ("first", "second")
 CALLS = ("service", "task")
+LONGEST_PAUSE_S = 3.0
 
 
 def code_of(seed: str, process: str) -> dict[str, str | None]:
@@ -41,10 +43,13 @@ class _Load(Participant):
         super().run()
 
     def _lanes(self) -> list[tuple[Callable[[str, random.Random], None], str, float]]:
-        return [*((self._call_any, peer, 0.4) for peer in self._peers), (self._emit_all, "events", 0.4)]
+        self._busy_since_s = time.monotonic()
+        return [*((self._call_any, peer, 0.4) for peer in self._peers), (self._emit_all, "events", 1.0)]
 
     def _call_any(self, peer: str, draw: random.Random) -> None:
         self._send(peer, draw.choice(CHANNELS), draw.choice(CALLS))
+        # On a busy machine, a steady load would leave no time for the processes that are starting.
+        self._stopped.wait(min((time.monotonic() - self._busy_since_s) / 10, LONGEST_PAUSE_S))
 
     def _send(self, peer: str, channel: str, kind: str) -> None:
         call_id, is_last = self._new_id(), Path(SETTLED).exists()
