@@ -100,8 +100,9 @@ def test_an_empty_queue_of_earlier_code_is_deleted(actors, server, broker_node, 
     actors.start("edge", {"scorer": WithTask()}).stop()
     outdated = {leave_queue_of_services(broker_url), "q.edge.scorer.tasks"}
     assert outdated <= queues(broker_node, broker_vhost)
-    actors.start("edge", {"scorer": rml.Role()})
-    wait_until(lambda: outdated.isdisjoint(queues(broker_node, broker_vhost)))
+    edge = actors.start("edge", {"scorer": rml.Role()})
+    edge.add_role("later", WithTask())  # this waits for the actor's earlier operations
+    assert outdated.isdisjoint(queues(broker_node, broker_vhost))
     for call in (server.call, server.call_task):
         with pytest.raises(rml.ChannelNotFoundError):
             call(SCORER, "score")
