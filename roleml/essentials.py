@@ -12,6 +12,8 @@ from roleml.core.actor.group.util.collections import (
 )
 from roleml.core.actor.promise import Promise
 from roleml.core.actor.rng_state import seeded
+from roleml.core.actor.senders.latest_value import LatestValue
+from roleml.core.actor.senders.worker_pool import WorkerPool, WorkerSession
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.element import ParsedElementImplementationSpec
 from roleml.core.builders.errors import ConfigError
@@ -88,6 +90,7 @@ __all__ = [
     "Factory",
     "HandlerError",
     "InitializeStrategy",
+    "LatestValue",
     "LogConsoleType",
     "MemberChange",
     "MemberHandler",
@@ -119,6 +122,8 @@ __all__ = [
     "TaskInvocation",
     "TaskResultCollector",
     "TaskResultTimeoutError",
+    "WorkerPool",
+    "WorkerSession",
     "attribute",
     "check_cancelled",
     "measuring",

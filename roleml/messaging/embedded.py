@@ -167,6 +167,7 @@ class EmbeddedTransport(Transport):
         self.followed: set[tuple[Address, str]] = set()
         #: false while others see the actor's simulated device as offline
         self.is_online = True
+        self._last_announcement = Presence.DOWN
 
     @property
     def needs_stamps(self) -> bool:
@@ -254,11 +255,14 @@ class EmbeddedTransport(Transport):
     def stats(self) -> Stats:
         return super().stats()
 
+    def mark_killed(self) -> None:
+        self._last_announcement = Presence.KILLED
+
     def stop(self) -> None:
         if self._receiver is not None:
             self._broker.leave(self)
             self._receiver = None
-            self.announce(Presence.DOWN)
+            self.announce(self._last_announcement)
 
     def _absence(self, envelope: Envelope, target: EmbeddedTransport | None) -> Absence | None:
         """Return the reason why nobody takes this envelope; ``None`` if somebody does."""

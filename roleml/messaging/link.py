@@ -134,6 +134,7 @@ class Gateway:
                 self._carry_out(*self._socket.receive())
         self._on_lost()
         for transport in self._transports.values():
+            transport.mark_killed()
             transport.stop()
         self._news.put(None)
 
@@ -352,6 +353,10 @@ class LinkedTransport(Transport):
 
     def stats(self) -> Stats:
         return Stats()
+
+    def mark_killed(self) -> None:
+        if self._number:
+            self.link.tell(self._number, "mark_killed")
 
     def stop(self) -> None:
         number, self._number = self._number, 0

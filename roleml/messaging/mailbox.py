@@ -33,7 +33,7 @@ from roleml.messaging.exceptions import (
 from roleml.messaging.filters import Stamps
 from roleml.messaging.presence import End, Incarnation, Peers
 from roleml.messaging.removals import RecentRemovals
-from roleml.messaging.requests import Pending, Requests
+from roleml.messaging.requests import Pending, Requests, Restarts
 from roleml.messaging.server import Request, Server
 from roleml.messaging.signing import Seals, SigningCodec
 from roleml.messaging.stats import MessageStats
@@ -78,6 +78,8 @@ class Mailbox:
         self.stats = MessageStats()
         self.removals = RecentRemovals()
         self._pool = pool
+        self.is_killed = False
+        self._plain_codec = codec
         self._codec = SigningCodec(codec, seals)
         self._requests = Requests(transport.incarnation)
         self.account = Account(self.name, transport.incarnation, reveals_times=transport.reveals_times)
@@ -141,6 +143,12 @@ class Mailbox:
             )
         self.transport.stop()
         self.give_up(math.inf)
+
+    def kill(self) -> None:
+        """Send no more answers, and let other actors count the `stop` that follows as a crash."""
+        self.is_killed = True
+        self.server.abandon()
+        self.transport.mark_killed()
 
     def reset_after_fork(self) -> None:
         """Leave all work in progress to the parent, and also the transport, unless a copy of it works."""
@@ -253,6 +261,8 @@ class Mailbox:
         channel: str,
         content: Any,
         key: str = "",
+        *,
+        restarts: Restarts = Restarts.WARN,
     ) -> list[Pending]:
         """Send the same request to several targets, without waiting. Its content is encoded and sent once.
 
@@ -260,7 +270,11 @@ class Mailbox:
             EncodeError: the content cannot be sent. Nothing was sent.
         """
         with self._traced(kind, source, targets, channel) as trace:
-            return self._send_request(kind, source, targets, channel, content, trace, key)
+            return self._send_request(kind, source, targets, channel, content, trace, key, restarts)
+
+    def copy_of(self, content: Any) -> Any:
+        """Return the content as another actor would get it. Raises ``CodecError`` if it cannot be sent."""
+        return self._plain_codec.decode(self._plain_codec.encode(content))
 
     def tell(self, source: Address, target: Address, channel: str, content: Any, key: str = "") -> None:
         """Send a ``CONTROL`` that needs no answer. If the actor is absent, that is only logged."""
@@ -318,6 +332,7 @@ class Mailbox:
         content: Any,
         trace: str,
         key: str = "",
+        restarts: Restarts = Restarts.WARN,
     ) -> list[Pending]:
         pendings, remote = [], []
         for target in targets:
@@ -326,6 +341,7 @@ class Mailbox:
                 ask = partial(self.probe, target[0], [target[1]])
                 wait_for_old_callee(task, ask)
             pending = self._requests.new(kind, source, target, channel, key)
+            pending.restarts = restarts
             pendings.append(pending)
             if target[0] != self.name:
                 remote.append(pending)
@@ -333,7 +349,8 @@ class Mailbox:
         if body is not None and (self.account.is_active or current_purpose.get()):
             self._begin_calls(remote, 0 if kind is Kind.CONTROL else sent_bytes(content, body), trace)
         envelopes = []
-        sender = self.transport.incarnation if kind is Kind.CONTROL else ""
+        asks_process = kind is Kind.CONTROL or restarts is Restarts.IDENTIFY
+        sender = self.transport.incarnation if asks_process else ""  # the answer then names its own sender
         try:
             self._requests.add(pendings)
             for pending in remote:
@@ -550,6 +567,11 @@ class Mailbox:
         peer = self._peers.actors.get(actor)
         return peer is not None and peer.was_lost
 
+    def has_crashed(self, actor: str) -> bool:
+        """Return True unless the last process of a watched actor that has ended has stopped cleanly."""
+        peer = self._peers.actors.get(actor)
+        return peer is not None and (peer.was_lost or peer.was_cut_off)
+
     def unwatch(self, actor: str) -> None:
         """Stop following an actor that is down, unless it is still needed."""
         self._peers.unwatch(actor, self._is_needed)
@@ -618,10 +640,11 @@ class Mailbox:
 
     def presence(self, actor: str, state: Presence) -> None:
         keeps_tasks = self.transport.keeps_tasks
-        if state is Presence.DISCONNECTED:
+        is_cut_off = state in (Presence.DISCONNECTED, Presence.KILLED)
+        if is_cut_off:
+            keeps_tasks |= state is Presence.DISCONNECTED
             state = Presence.DOWN
-            keeps_tasks = True
-        self._peers.record_presence(actor, state)
+        self._peers.record_presence(actor, state, is_cut_off=is_cut_off)
         self.account.record_presence(actor, is_down=state is Presence.DOWN)
         if state is Presence.DOWN:
             kept = Kind.TASK if keeps_tasks else None  # but a returned task only waits for its explanation

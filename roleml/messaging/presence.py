@@ -62,6 +62,8 @@ class Peer:
     is_down: bool = False
     #: true if its last end was not a complete stop, even that of a process which has sent no control
     was_lost: bool = False
+    #: true if it was last down since it was killed or disconnected within a simulation
+    was_cut_off: bool = False
     #: the sender of the latest control or answer to one, and the sender before it
     current: Incarnation | None = None
     previous: Incarnation | None = None
@@ -184,13 +186,15 @@ class Peers:
                 peer.current = Incarnation("", has_subscribed=ended.has_subscribed)
         self._log(actor, ended, end.value)
 
-    def record_presence(self, actor: str, state: Presence) -> None:
+    def record_presence(self, actor: str, state: Presence, *, is_cut_off: bool = False) -> None:
         """Record the new state of an actor. No process of an actor that is down is running."""
         with self._records_lock:
             peer = self.actors.get(actor)
             if peer is None:
                 return
             peer.is_down = state is Presence.DOWN
+            if peer.is_down:
+                peer.was_cut_off = is_cut_off
             peer.is_confirmed &= state is Presence.READY
             if peer.is_down and peer.current is not None and peer.current.end is None:
                 peer.current.end = End.STOPPED

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Any
 
 from roleml.messaging.cancellation import Cancellation, current_cancellation
@@ -26,6 +27,16 @@ _PHASES = ("not answered yet", "stored by the broker until its actor takes it", 
 BRIEF_S = 1.0
 #: The number of targets whose process marks are remembered.
 MOST_MARKS = 10_000
+
+
+class Restarts(Enum):
+    """The ways in which the sender of a task deals with a restart of its target."""
+
+    WARN = auto()
+    """The log says if the result may depend on state that was lost."""
+    IGNORE = auto()
+    IDENTIFY = auto()
+    """`Pending.process` tells which process has answered."""
 
 
 class Pending:
@@ -53,7 +64,9 @@ class Pending:
         "id",
         "key",
         "kind",
+        "process",
         "remark",
+        "restarts",
         "returned",
         "since",
         "source",
@@ -86,6 +99,9 @@ class Pending:
         self.forsaken = False
         #: true if it may depend on calls whose effects were lost in a restart of its target
         self.spans_restart = False
+        self.restarts = Restarts.WARN
+        #: the incarnation that has answered, if its answer names it
+        self.process = ""
         #: the task whose handler sent it, if any; this request is cancelled with it
         self.caller = current_cancellation.get() if kind is not Kind.CONTROL else None
         #: the cancellation of a task that runs in this actor
@@ -329,7 +345,8 @@ class Requests:
             pending = self._pending.get(answer.id)
             if pending is None or pending.target[0] != answer.source[0]:
                 return None
-            mark = answer.sequence
+            pending.process = answer.incarnation
+            mark = answer.sequence if pending.restarts is Restarts.WARN else 0
             if mark:
                 callee = self._process_marks.get(pending.target)
                 if callee is None or callee.mark != mark:

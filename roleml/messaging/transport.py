@@ -36,6 +36,8 @@ class Presence(Enum):
     """Its roles are in service in a new process, which was ready before the old one counted as lost."""
     DISCONNECTED = "disconnected"
     """Its simulated device is offline. It counts as down, but keeps its tasks, as it would with RabbitMQ."""
+    KILLED = "killed"
+    """It is down after `Transport.mark_killed`, on a broker that cannot lose a process."""
 
 
 class Absence(Enum):
@@ -346,6 +348,9 @@ class Transport(ABC):
 
     def put_back(self, task: Envelope, body: Body) -> None:  # noqa: B027  # a released name
         """Do nothing, since :meth:`stop` requeues all unanswered tasks."""
+
+    def mark_killed(self) -> None:  # noqa: B027  # optional
+        """Let watchers count the :meth:`stop` that follows as a crash. For simulations and tests."""
 
     @abstractmethod
     def stop(self) -> None:

@@ -4,7 +4,7 @@
   `shutdown.py` has the steps of `stop`.
 - `members.py` follows relationships and presence, and subscribes roles to members.
 - `calls.py` calls services and tasks, and `incoming_calls.py` serves them. `group/` has group calls, and
-  `error_translation.py` remote exceptions.
+  `error_translation.py` remote exceptions. `senders/` has `WorkerPool` and `LatestValue`.
 - `handler_stats.py` wraps each handler: it activates the actor's context, counts the calls, and warns if
   tasks pile up.
 - `event_sources.py` emits, `event_subscribers.py` subscribes, and `event_dispatch.py` calls the handlers on a

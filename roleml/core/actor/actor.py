@@ -506,7 +506,7 @@ class BaseActor:
         mark_killed(self.ctx)
         self._parts.failures.close()
         self._parts.checkpoints.close()
-        self._mailbox.server.abandon()
+        self._mailbox.kill()
         local_tasks = [pending.work for pending in self._mailbox.unanswered if pending.work is not None]
         self.stop(0.0)
         for task in local_tasks:  # before the stop, their callers would log the cancellation as a failure

@@ -114,6 +114,8 @@ def at_caller(error: Exception) -> Exception:
         role_error.remote_type = error.remote_type
         role_error.remote_traceback = error.remote_traceback
         role_error.__cause__ = RemoteTraceback(error.remote_traceback) if error.remote_traceback else error
+        if isinstance(role_error, HandlerError):
+            role_error.lost = isinstance(error, MsgConnectionError)
         if remark_of(error) in (STOPPING, UNREACHABLE):
             with_remark(role_error, remark_of(error))
     elif isinstance(error, RoleInteractionError):

@@ -6,6 +6,9 @@ A role has a queue for each member (see `EventDispatch`), with the member's even
   queue until it has subscribed, so their handlers may cause events.
 - "left" and "lost" are queued after the subscriptions have ended, so no event comes after them.
 
+The senders of `WorkerPool` and `LatestValue` are told directly, not through these queues. Otherwise, a
+handler that waits for a job would block the news that the job's member is lost.
+
 Asking and subscribing wait for other actors. For changes of relationships, one background thread for each
 role does both, however many members there are.
 """
@@ -14,6 +17,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from types import MappingProxyType
@@ -22,6 +26,7 @@ from roleml.core.actor.auto_subscribe import AutoSubscription, auto_subscription
 from roleml.core.actor.event_dispatch import EventDispatch
 from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import Events
+from roleml.core.actor.senders.base import Sender, Senders
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandlerProperties
@@ -43,29 +48,43 @@ _KNOWN = threading.Event()
 _KNOWN.set()
 
 
+@dataclass(eq=False)
 class _Handler:
-    """One ``@MemberHandler`` of a hosted role."""
+    """One ``@MemberHandler`` of the hosted role `name`, or one of its senders."""
 
-    def __init__(self, name: str, attribute_name: str, role: Role, wanted: MemberHandlerProperties) -> None:
-        self.name = name
-        self.method: Callable[[RoleInstanceID, MemberChange], object] = getattr(role, attribute_name)
-        self.wanted = wanted
-        #: a method that overrides the declared one is told of all members
-        self.initial = wanted.initial or declarations_of(type(role)).of(attribute_name).initial
-        self.ended = False
-        self.members: set[RoleInstanceID] = set()
-        #: those that are about to be added
-        self.joining: set[RoleInstanceID] = set()
+    name: str
+    wanted: MemberHandlerProperties
+    initial: bool
+    method: Callable[[RoleInstanceID, MemberChange], object] | None = None
+    sender: Sender | None = None
+    ended: bool = False
+    members: set[RoleInstanceID] = field(default_factory=set)
+    #: those that are about to be added
+    joining: set[RoleInstanceID] = field(default_factory=set)
+
+    @staticmethod
+    def of_method(name: str, attribute: str, role: Role, wanted: MemberHandlerProperties) -> _Handler:
+        # a method that overrides the declared one is told of all members
+        initial = wanted.initial or declarations_of(type(role)).of(attribute).initial
+        return _Handler(name, wanted, initial, getattr(role, attribute))
+
+    @staticmethod
+    def of_sender(name: str, sender: Sender) -> _Handler:
+        wanted = MemberHandlerProperties(sender.relationship, frozenset(), reconnections=True)
+        return _Handler(name, wanted, initial=True, sender=sender)
 
 
 class _Follower:
     """A hosted role, with its declared handlers."""
 
-    def __init__(self, name: str, role: Role, events: Events, *, overlaps: bool) -> None:
+    def __init__(
+        self, name: str, role: Role, events: Events, senders: list[Sender], *, overlaps: bool
+    ) -> None:
         self.name = name
         self.started = False
         declared = role.member_handlers.items()  # an instance may have more than its class
-        self.handlers = [_Handler(name, attribute, role, wanted) for attribute, wanted in declared]
+        self.handlers = [_Handler.of_method(name, attribute, role, wanted) for attribute, wanted in declared]
+        self.handlers += [_Handler.of_sender(name, sender) for sender in senders]
         self.subscriptions = auto_subscriptions(name, role, events, overlaps=overlaps)
 
     def handlers_of(self, relationship: str) -> list[_Handler]:
@@ -92,6 +111,11 @@ class _Member:
         #: if it started meanwhile: for each role, set when it is subscribed to the member's events
         self.subscribed: Mapping[str, threading.Event] = _NONE_HELD
 
+    @property
+    def is_confirmed(self) -> bool:
+        """True if it is known to be in service."""
+        return self.known.is_set() and self.in_service
+
     def wait(self, name: str) -> None:
         """Wait until the role ``name`` may be told that this member has joined."""
         self.known.wait()
@@ -109,7 +133,9 @@ class Members:
         dispatch: EventDispatch,
         events: Events,
         sources: EventSources,
+        senders: Senders,
     ) -> None:
+        self._senders = senders
         self._ctx = ctx
         self._mailbox = mailbox
         self._event_dispatch = dispatch
@@ -127,7 +153,9 @@ class Members:
     # roles of this actor
 
     def add_role(self, name: str, role: Role) -> None:
-        follower = _Follower(name, role, self._events, overlaps=self._mailbox.transport.connects_processes)
+        senders = self._senders.add_role(name, role)
+        overlaps = self._mailbox.transport.connects_processes
+        follower = _Follower(name, role, self._events, senders, overlaps=overlaps)
         if any(handler.wanted.reconnections for handler in follower.handlers):
             self._mailbox.transport.needs_reconnections = True
         with self._lock:
@@ -162,6 +190,7 @@ class Members:
             subscribed.wait()
 
     def remove_role(self, name: str) -> None:
+        self._senders.remove_role(name)
         with self._lock:
             follower = self._followers.pop(name, None)
             if follower is None:
@@ -187,7 +216,7 @@ class Members:
                 for member in members
                 if member.actor_name not in self._ctx.group_trainers
                 and member.actor_name != self._ctx.profile.name
-                and not ((state := self._members.get(member)) and state.known.is_set() and state.in_service)
+                and not ((state := self._members.get(member)) and state.is_confirmed)
             }
 
     def await_handlers(self, deadline: Deadline) -> None:
@@ -229,6 +258,8 @@ class Members:
         elif actor == self._ctx.profile.name:
             self._reconnected()
         else:
+            with self._lock:  # it may have started a new role under an old name
+                self._tell_senders_of_online(self._by_actor.get(actor, ()))
             self._back([actor], [actor])
 
     def _incarnation_ended(self, actor: str) -> None:
@@ -278,6 +309,7 @@ class Members:
 
     def _tell_of_reconnection(self) -> None:
         """Report "back" to the handlers with `reconnections`. A lost member is reported when it returns."""
+        self._tell_senders_of_online(self._members)  # each may have restarted meanwhile
         for handler in self._handlers():
             if handler.wanted.reconnections:
                 for member in sorted(handler.members & self._members.keys()):
@@ -369,6 +401,8 @@ class Members:
                         self._tell(handler, member, "joined", subscribed, state)
                     if state is not None and not state.in_service:
                         self._tell(handler, member, "lost")
+                if handler.sender is not None and not handler.ended:
+                    handler.sender.add_members(list(filter(self._is_online, new)))
 
     def _ask_new(self, unknown: Collection[RoleInstanceID]) -> None:
         """Ask for the state of new members, and wait a little for the answers.
@@ -398,6 +432,8 @@ class Members:
                 if member in handler.members:
                     handler.members.discard(member)
                     self._tell(handler, member, "left")
+                    if handler.sender is not None:
+                        handler.sender.remove_member(member, has_crashed=False)
                     actors.add(member.actor_name)
             self._forget_members()
         for actor in sorted(actors):  # one that is down already causes no further news
@@ -421,12 +457,32 @@ class Members:
                 subscribed.wait()
             if state is not None:
                 state.wait(handler.name)
+            assert handler.method is not None
             work = partial(handler.method, member, change)
             # `started` is never called, so the next job waits until this one has finished
             self._event_dispatch.run(handler.name, member, change, Message({}, {}), work, lambda: None)
 
         if change in handler.wanted.changes:
             self._event_dispatch.schedule(handler.name, member, job)
+
+    def _is_online(self, member: RoleInstanceID) -> bool:
+        """Return True if a member is known to be in service. A role of this actor always counts as that."""
+        state = self._members.get(member)
+        return state is None or state.is_confirmed
+
+    def _tell_senders_of_online(self, members: Collection[RoleInstanceID]) -> None:
+        """Tell each sender which of these members are online, even if it knows that."""
+        for handler in self._handlers():
+            if handler.sender is not None:
+                online = [each for each in members if each in handler.members and self._is_online(each)]
+                if online:
+                    handler.sender.add_members(online)
+
+    def _tell_senders_of_loss(self, member: RoleInstanceID) -> None:
+        for handler in self._handlers():
+            if handler.sender is not None and member in handler.members:
+                has_crashed = self._mailbox.has_crashed(member.actor_name)
+                handler.sender.remove_member(member, has_crashed=has_crashed)
 
     # queries for the roles in service
 
@@ -478,12 +534,17 @@ class Members:
         if state is None or number < max(state.known_from, state.asked):  # there is, or will be, a newer one
             return
         state.known_from = number
+        was_confirmed, has_changed = state.is_confirmed, state.in_service != in_service
+        state.in_service = in_service
         if not state.known.is_set():
             state.subscribed = subscribed
             state.known.set()
-        if state.in_service == in_service:
+        if in_service and not was_confirmed:
+            self._tell_senders_of_online([member])
+        elif was_confirmed and not in_service:
+            self._tell_senders_of_loss(member)
+        if not has_changed:
             return
-        state.in_service = in_service
         for handler in self._handlers():
             if member in handler.members:
                 if in_service:

@@ -26,6 +26,8 @@ from roleml.core.actor.members import Members
 from roleml.core.actor.missed_events import MissedEvents
 from roleml.core.actor.reports import REPORT, Inquiry, Reports
 from roleml.core.actor.runnables import Runnables
+from roleml.core.actor.senders.base import Senders
+from roleml.core.actor.senders.outlet import Outlet
 from roleml.core.actor.starting import Starting
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context
@@ -59,6 +61,7 @@ class Parts:
     incoming_calls: IncomingCalls
     calls: Calls
     group_calls: GroupCalls
+    senders: Senders
     event_dispatch: EventDispatch
     events: Events
     event_sources: EventSources
@@ -82,6 +85,7 @@ class Parts:
         self.checkpoints.reset_after_fork(is_copy=is_copy)
         self.starting.reset_after_fork()
         self.incoming_calls.is_copy = is_copy
+        self.senders.reset_after_fork(is_copy=is_copy)
         self.event_dispatch.reset_after_fork()
         self.events.reset_after_fork()
         self.event_sources.reset_after_fork(is_copy=is_copy)
@@ -140,11 +144,12 @@ def wire(
         incoming := IncomingCalls(ctx, mailbox, statuses, stats, checkpoints, failures),
         calls := Calls(ctx, mailbox, starting, incoming.role_names, failures),
         GroupCalls(calls, mailbox, collective),
+        senders := Senders(partial(Outlet, mailbox, starting, calls)),
         dispatch := EventDispatch(ctx, mailbox, statuses, stats, failures),
         events := Events(ctx, mailbox, statuses, dispatch, MissedEvents(ctx, roles), failures),
         sources := EventSources(ctx, mailbox, statuses, events),
-        members := Members(ctx, mailbox, dispatch, events, sources),
-        runnables := Runnables(ctx, mailbox, stats, failures, starting.wait),
+        members := Members(ctx, mailbox, dispatch, events, sources, senders),
+        runnables := Runnables(ctx, mailbox, stats, failures, starting.wait, senders.stop_waits),
         Handshakes(ctx, mailbox),
         Reports(
             ctx,
@@ -159,6 +164,7 @@ def wire(
             runnables=runnables,
             dispatch=dispatch,
             starting=starting,
+            senders=senders,
         ),
         Inquiry(name, mailbox),
     )

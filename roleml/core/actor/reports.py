@@ -23,6 +23,7 @@ from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.handler_stats import BUCKETS_S, HandlerStats
 from roleml.core.actor.runnables import Runnables
+from roleml.core.actor.senders.base import Senders
 from roleml.core.actor.starting import Starting
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context
@@ -62,6 +63,7 @@ class Reports:
     runnables: Runnables = field(kw_only=True)
     dispatch: EventDispatch = field(kw_only=True)
     starting: Starting = field(kw_only=True)
+    senders: Senders = field(kw_only=True)
 
     def make(self) -> Report:
         """Describe the state of the actor in JSON types. Ages and durations are in seconds.
@@ -140,7 +142,7 @@ class Reports:
 
     def _activity(self) -> dict[str, Any]:
         progress = {name: progress_of(role) for name, role in list(self.roles.items())}
-        waits = describe_waits(self.ctx, self.stats, self.runnables)
+        waits = describe_waits(self.ctx, self.stats, self.runnables) + self.senders.describe_waits()
         waits.sort(key=lambda each: not each["lacks_quorum"])
         return {
             "waits": waits[:MOST_WAITING],

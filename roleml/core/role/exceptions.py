@@ -46,6 +46,10 @@ class HandlerError(RoleInteractionError):
 
     code = "RML-R003"
 
+    #: True if the callee was lost or could not be reached. False if its handler failed, even because one of
+    #: the handler's own calls was lost.
+    lost: bool = False
+
 
 class ChannelNotFoundError(RoleInteractionError):
     """The role exists, but has no channel of that name and kind."""

@@ -41,6 +41,7 @@ class Turns:
         self._deadline_s = Coordinator.runner.of(coordinator).participation.deadline_s
         self._waits = coordinator.wait_for_lost is True  # checkpoints alone do not make turns wait
         self._calls = self._pool.calls(task, waits=self._waits)
+        self._calls.warns_of_dropped_work = False  # a client that returns may finish its earlier turn
         self._calls.awaits_returns = False
         self._round: Round
         #: the clients that can begin a turn, in the order of their names

@@ -22,7 +22,6 @@ from roleml.core.role.types import TaskInvocation
 from roleml.library.conductor.deployment import Deployment, DeploymentError
 from roleml.library.conductor.expansion import expand
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
-from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.added import Added
 from roleml.shared.cli import CommandLineError, RuntimeCLI
 from roleml.shared.interfaces import Runnable
@@ -165,7 +164,7 @@ class Conductor(Role, Runnable):
             try:
                 return self.call_task(target, channel, args, key=key).result()
             except HandlerError as error:
-                if not (key and await_restart and isinstance(error.__cause__, MsgConnectionError)):
+                if not (key and await_restart and error.lost):
                     raise
                 actor = (min(self.ctx.members(target)) if isinstance(target, str) else target).actor_name
                 if not await_restart(actor):

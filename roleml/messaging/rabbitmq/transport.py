@@ -48,6 +48,7 @@ class RabbitTransport(Transport):
         self._ledger = Ledger()
         self._started = False
         self._confirms = True
+        self._is_killed = False
         # set by start()
         self._receiver: Receiver
         self._process: Process
@@ -113,6 +114,9 @@ class RabbitTransport(Transport):
             raise
         process.monitor.listen(name, outbound.inquiries.restart)
 
+    def mark_killed(self) -> None:
+        self._is_killed = True
+
     def stop(self) -> None:
         if not self._started:
             return
@@ -122,7 +126,7 @@ class RabbitTransport(Transport):
         self._inbound.handover.stop()
         is_complete = self._drain() and not process.publisher.given_up
         consumer.leave()
-        process.monitor.announce(name, "down", has_unsent=not is_complete)
+        process.monitor.announce(name, "down", has_unsent=self._is_killed or not is_complete)
         announced = self._drain()
         if announced:
             process.consuming.post(process.wills.revoke, name)

@@ -330,6 +330,9 @@ class SimulatedTransport(Transport):
         self._transport.announce(state)
         self._outages.announce_outage_again()
 
+    def mark_killed(self) -> None:
+        self._transport.mark_killed()
+
     def is_dormant(self, address: Address) -> bool:
         return self._transport.is_dormant(address)
 

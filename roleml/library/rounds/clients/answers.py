@@ -12,13 +12,14 @@ from types import TracebackType
 from typing import Any, NamedTuple, TypeAlias
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message
 from roleml.library.rounds.backend import BatchCall, Invocation, backend_of
-from roleml.library.rounds.transfers.sent_models import SentModels, is_loss
+from roleml.library.rounds.transfers.sent_models import SentModels
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.envelope import STOPPING, remark_of
 from roleml.shared.deadline import Deadline
@@ -84,6 +85,20 @@ def called_tasks(role: Role) -> set[str]:
     return tasks
 
 
+def _is_same(first: Message, second: Message) -> bool:
+    """Return True if two messages certainly have the same content. Arrays must be the same objects."""
+
+    def is_same_value(one: Any, other: Any) -> bool:
+        return one is other or (
+            isinstance(one, str | int | float) and type(one) is type(other) and one == other
+        )
+
+    return all(
+        part.keys() == others.keys() and all(is_same_value(part[name], others[name]) for name in part)
+        for part, others in zip(first, second, strict=True)
+    )
+
+
 def _is_refused_by_stop(error: Exception | None) -> bool:
     """Return True if a stopping actor has refused a task. A broker that keeps tasks would have stored it."""
     return error is not None and remark_of(error) == STOPPING
@@ -121,6 +136,8 @@ class Answers:
         self._unfollow: Callable[[], None] | None = None
         self.awaits_returns = True
         """If False, `ClientPool.expect_returns` does not hold for these calls."""
+        self.warns_of_dropped_work = True
+        """If False, `ask` does not warn when it drops a message or an answer, as a round may intend."""
 
     def __enter__(self) -> Answers:
         return self
@@ -149,8 +166,11 @@ class Answers:
     def ask(self, messages: Mapping[RoleInstanceID, Message]) -> None:
         """Call the task of each client, without waiting. Clients with the same message share an upload.
 
-        An `absent` client is not called twice: its first call is waited for again.
+        A client has one call at a time. An `absent` one does not get the new message: its first call is waited
+        for again. The first answer of a `pending` one is dropped. For a queue of jobs, use `WorkerPool`.
         """
+        if self.warns_of_dropped_work:
+            self._warn_of_dropped_work(messages)
         if messages:
             called_tasks(self._role).add(self._channel)
         now = time.monotonic()
@@ -159,6 +179,30 @@ class Answers:
         new = {client: message for client, message in messages.items() if client not in back}
         tasks = self._send(new)
         self._calls |= {client: _Call(task, new[client], now) for client, task in tasks.items()}
+
+    def _warn_of_dropped_work(self, messages: Mapping[RoleInstanceID, Message]) -> None:
+        advice = "for a queue of jobs, use rml.WorkerPool"
+        for client, message in messages.items():
+            if client in self._calls:
+                warn_once(
+                    self._role.logger,
+                    f"a client was asked for {self._channel!r} again before it had answered, so its first "
+                    f"answer is dropped; ask only clients that are not in `pending`, or {advice}",
+                )
+            elif client in self._absent and not _is_same(message, self._absent[client].message):
+                warn_once(
+                    self._role.logger,
+                    f"a new message for {self._channel!r} was not sent, since its client was lost during an "
+                    f"earlier call, which is waited for again; call cancel_absent() first, or {advice}",
+                )
+
+    def _ask_again(self, messages: Mapping[RoleInstanceID, Message]) -> None:
+        """Repeat calls that have ended without an answer."""
+        warns, self.warns_of_dropped_work = self.warns_of_dropped_work, False
+        try:
+            self.ask(messages)
+        finally:
+            self.warns_of_dropped_work = warns
 
     def _send(self, messages: Mapping[RoleInstanceID, Message]) -> Mapping[RoleInstanceID, Invocation]:
         if self._sent_models is not None:
@@ -216,7 +260,7 @@ class Answers:
                 deadline.report(self._role.logger, "waiting for %s of %s", self._channel, names)
                 lost = self._lost
                 self._lost = {}
-                self.ask(lost)
+                self._ask_again(lost)
                 continue
             check_cancelled()  # if the waiting task is cancelled, so are the tasks that it has called
             if news is None:
@@ -277,7 +321,9 @@ class Answers:
             self._arrived.put((client, task, at_s))
         moved = call.take_moved()
         if moved:
-            self.ask({client: self._calls[client].message for client in moved if client in self._calls})
+            self._ask_again(
+                {client: self._calls[client].message for client in moved if client in self._calls}
+            )
 
     def _handle_presence(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
         """Apply a change of a client's presence at the time `at_s`. Yield an answer if the client is lost."""
@@ -288,7 +334,7 @@ class Answers:
             if change == "back":
                 self._return_by_s.pop(client, None)
                 if client in self._lost:
-                    self.ask({client: self._lost.pop(client)})
+                    self._ask_again({client: self._lost.pop(client)})
             elif change == "lost" and (by_s := self._expected_back_s(client)) > at_s:
                 self._return_by_s[client] = by_s
             elif change == "lost" and at_s - call.since_s >= MAYBE_BUSY_S:
@@ -306,6 +352,7 @@ class Answers:
         if self._lost.pop(client, None) is None:  # otherwise, its task has ended
             self._absent[client] = call
         error = HandlerError(f"{client} was lost")
+        error.lost = True
         return Answer(client, call.message, None, error, True, at_s - call.since_s)
 
     def _handle_ended_task(self, client: RoleInstanceID, task: Invocation, at_s: float) -> Iterator[Answer]:
@@ -322,7 +369,7 @@ class Answers:
             self._incomplete.add(client)
             return
         is_stopping = _is_refused_by_stop(error)  # its presence will soon say that it is lost
-        lost = is_stopping or is_loss(error)
+        lost = is_stopping or (isinstance(error, HandlerError) and error.lost)
         if calls is self._calls and (is_stopping or (lost and self._waits)):
             self._lost[client] = call.message
             self._follow_cancellation(client, at_s)

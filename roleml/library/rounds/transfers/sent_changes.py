@@ -17,6 +17,7 @@ from roleml.core.actor.kept_payloads import REFERENCE, replace_payload
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
+from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
 from roleml.library.rounds import backend
 from roleml.library.rounds.backend import Messages, Notify
@@ -28,7 +29,6 @@ from roleml.library.rounds.transfers.sent_models import (
     MODEL,
     KeptModels,
     SentModels,
-    is_loss,
     is_refusal,
 )
 from roleml.messaging.mailbox import Mailbox
@@ -171,11 +171,12 @@ class SentChanges(SentModels):
             self._record_refusal(client)
         elif error is None and call.has_changes:
             self._kept.refusing.discard(client)
+        is_lost = isinstance(error, HandlerError) and error.lost
         if is_refused:
             self._reset_models(client, None, None)
-        elif is_loss(error):
+        elif is_lost:
             self._reset_models(client, call.held, call.trained)
-        if call.reused_bytes and (is_refused or is_loss(error)):
+        if call.reused_bytes and (is_refused or is_lost):
             self._mailbox.account.count_reused(client, self._channel, -call.reused_bytes)
         return is_refused
 

@@ -26,7 +26,7 @@ from roleml.core.actor.kept_payloads import (
 )
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
-from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.exceptions import HandlerError, RoleInteractionError
 from roleml.core.role.types import Message
 from roleml.core.status import StatusError
 from roleml.library.rounds import backend
@@ -34,7 +34,7 @@ from roleml.library.rounds.backend import Messages, Notify, backend_of
 from roleml.library.rounds.transfers.change_history import ChangeHistory, Link
 from roleml.library.rounds.transfers.digest_exchange import DigestExchange, Digests
 from roleml.messaging.envelope import Kind
-from roleml.messaging.exceptions import DecodeError, InvocationRefusedError, MsgConnectionError
+from roleml.messaging.exceptions import DecodeError, InvocationRefusedError
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.requests import Pending
 from roleml.shared.accounting.payloads import payload_bytes
@@ -220,7 +220,7 @@ class SentModels:
 
     def end_call(self, client: RoleInstanceID, error: Exception | None) -> bool:
         """Record the outcome of a call. Return True if the client lacked the model, and needs a new call."""
-        is_lost = is_loss(error)
+        is_lost = isinstance(error, HandlerError) and error.lost
         if is_lost or self._has_refused(client):
             self._forget_model(client)
         if client in self._probed:
@@ -254,11 +254,6 @@ class SentModels:
     def _forget_model(self, client: RoleInstanceID) -> None:
         """Record that the last model may not have reached a client."""
         self._kept.digests.pop(str(client), None)
-
-
-def is_loss(error: Exception | None) -> bool:
-    """Return True if a call has failed because its client could not be reached."""
-    return error is not None and isinstance(error.__cause__, MsgConnectionError)
 
 
 def is_refusal(error: Exception | None, refusal: tuple[str, str]) -> bool:

@@ -1,0 +1,10 @@
+"""The declarations that send tasks to many members: `WorkerPool` and `LatestValue`.
+
+Each role gets its own *sender* for each of them. `Members` tells a sender who is online.
+
+- `base.py` has what both share: the declaration, the order of sending, and members that refuse tasks.
+- `outlet.py` connects a sender with its actor, and tells a lost task from a failed one.
+- `worker_pool.py` is the pool's public face. `job_queue.py` decides which job goes to which member,
+  `job_sender.py` carries that out, and `job_future.py` has the outcome.
+- `latest_value.py` has the other declaration, with its sender.
+"""

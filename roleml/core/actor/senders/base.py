@@ -1,0 +1,263 @@
+"""The common base of `WorkerPool` and `LatestValue`, and that of their senders."""
+
+from __future__ import annotations
+
+import copy
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain
+from typing import Any, Generic, TypeVar
+
+from roleml.core.actor.senders.outlet import Outlet, confirms
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.types import PluginAttribute
+from roleml.shared.clock import shared_clock
+from roleml.shared.executors import shared_pool
+from roleml.shared.forks import REMEDY, renew_locks
+
+S = TypeVar("S", bound="Sender")
+#: One call of a task, which a sender has decided on. It may wait for the broker.
+Send = Callable[[], None]
+
+#: The time until a member that has declined a task is asked whether it is in service. It doubles each time.
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 30.0
+
+
+@dataclass(eq=False)
+class _Pause:
+    """The pauses of a member that counts as online, but has declined tasks."""
+
+    next_s: float = FIRST_PAUSE_S
+    is_active: bool = False
+
+
+class Sender(ABC):
+    """The state of one declaration in one role. Thread-safe.
+
+    One thread at a time sends, without the lock. So tasks leave in the order of the decisions.
+    """
+
+    def __init__(self, outlet: Outlet, attribute: str, relationship: str) -> None:
+        self.outlet = outlet
+        self.relationship = relationship
+        #: such as ``lab/search.workers``
+        self.title = f"{outlet.source}.{attribute}"
+        self._lock = threading.Lock()
+        self._is_sending = False
+        self._pauses: dict[RoleInstanceID, _Pause] = {}
+        self._is_forked = False
+
+    # news from `Members`, in order; these methods do not block
+
+    def add_members(self, members: Collection[RoleInstanceID]) -> None:
+        """Record that members are online. It is also called for known ones, which may have restarted."""
+        with self._lock:
+            for member in members:
+                self._pauses.pop(member, None)
+                self._open(member)
+        self.send_in_background()
+
+    def remove_member(self, member: RoleInstanceID, *, has_crashed: bool) -> None:
+        """Record that a member is offline, or has left the relationship."""
+        with self._lock:
+            self._pauses.pop(member, None)
+            self._drop(member, has_crashed=has_crashed)
+        self.send_in_background()
+
+    # the end of the role
+
+    def stop_waits(self) -> None:  # noqa: B027  # optional
+        """End the waits of ``run()``, since the role's handlers have finished, and it must return."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Send nothing more, since the role has ended."""
+
+    def reset_after_fork(self, *, is_copy: bool) -> None:
+        """Leave all work to the parent, if that has started the actor."""
+        renew_locks(self)
+        self._is_forked = is_copy
+
+    def require_own_process(self) -> None:
+        """Raise RuntimeError in a forked child."""
+        if self._is_forked:
+            raise RuntimeError(f"a forked process cannot use {self.title}; {REMEDY}")
+
+    def describe_stall(self) -> tuple[str, float] | None:
+        """Return the reason and the seconds, if work waits because no member is online."""
+        return None
+
+    # for subclasses, which get these calls with the lock
+
+    @abstractmethod
+    def _open(self, member: RoleInstanceID) -> None:
+        """Let a member get tasks."""
+
+    @abstractmethod
+    def _suspend(self, member: RoleInstanceID) -> None:
+        """Give a member no new tasks until `_open`."""
+
+    @abstractmethod
+    def _drop(self, member: RoleInstanceID, *, has_crashed: bool) -> None:
+        """Forget a member, and cancel its tasks. It may be unknown."""
+
+    @abstractmethod
+    def _next_send(self) -> Send | None:
+        """Decide on the next call, if one is due."""
+
+    # sending
+
+    def send_in_background(self) -> None:
+        """Let another thread make the calls that are due."""
+        shared_pool().submit(self._send_all)
+
+    def _send_one(self) -> None:
+        """Make one call in the user's thread, and leave any others to another thread."""
+        send = self._begin_sending()
+        if send is None:
+            return
+        try:
+            send()
+        finally:  # also after Ctrl-C
+            following = self._continue_sending()
+            if following is not None:
+                shared_pool().submit(partial(self._send_from, following))
+
+    def _send_all(self) -> None:
+        self._send_from(self._begin_sending())
+
+    def _send_from(self, send: Send | None) -> None:
+        while send is not None:
+            send()
+            send = self._continue_sending()
+
+    def _begin_sending(self) -> Send | None:
+        """Return the next call, unless another thread sends. Whoever gets one must continue until None."""
+        with self._lock:
+            if self._is_sending:
+                return None
+            if self.outlet.is_held:
+                self._is_sending = True
+                shared_pool().submit(partial(self._send_from, self.outlet.await_release))
+                return None
+            send = self._next_send()
+            self._is_sending = send is not None
+            return send
+
+    def _continue_sending(self) -> Send | None:
+        with self._lock:
+            send = self._next_send()
+            self._is_sending = send is not None
+            return send
+
+    # members that decline tasks
+
+    def _pause(self, member: RoleInstanceID) -> None:
+        """Suspend a member until there is news of it, or it confirms that it is in service. Needs the lock.
+
+        News usually follows within a moment. There is none if only its role has ended, or is about to start.
+        """
+        pause = self._pauses.setdefault(member, _Pause())
+        if not pause.is_active:
+            pause.is_active = True
+            self._suspend(member)
+            self._probe_later(member, pause)
+
+    def _probe_later(self, member: RoleInstanceID, pause: _Pause) -> None:
+        shared_clock().after(pause.next_s, partial(self._probe, member, pause))
+        pause.next_s = min(2 * pause.next_s, LONGEST_PAUSE_S)
+
+    def _probe(self, member: RoleInstanceID, pause: _Pause) -> None:
+        if self._pauses.get(member) is not pause:
+            return
+        probe = self.outlet.probe(member)
+        probe.wait()
+        is_in_service = confirms(probe, member)
+        with self._lock:
+            if self._pauses.get(member) is not pause:
+                return
+            if is_in_service:
+                pause.is_active = False
+                self._open(member)
+            else:
+                self._probe_later(member, pause)
+        self._send_all()
+
+
+class SenderDeclaration(PluginAttribute, ABC, Generic[S]):
+    """An attribute of a role class that sends tasks to the members of a relationship."""
+
+    def __init__(self, relationship: str, example: str) -> None:
+        if not relationship or not isinstance(relationship, str):
+            raise TypeError(
+                f"{type(self).__name__} needs the name of a relationship, not {relationship!r}: {example}"
+            )
+        self.relationship = relationship
+        self._example = example
+        self._connected: S | None = None
+
+    def bind(self, role: Any, attribute_name: str) -> Any:
+        """Return the role's own copy of this declaration. Called by the actor."""
+        return copy.copy(self)
+
+    @abstractmethod
+    def _make_sender(self, outlet: Outlet, attribute: str) -> S: ...
+
+    @property
+    def _sender(self) -> S:
+        if self._connected is None:
+            raise RuntimeError(
+                f"this {type(self).__name__} belongs to no hosted role; declare it in the class's body, as "
+                f"in '{self._example}', and use it in run() or in a handler"
+            )
+        self._connected.require_own_process()
+        return self._connected
+
+
+def declared_senders(cls: type[Role]) -> dict[str, SenderDeclaration[Any]]:
+    """Return the `WorkerPool` and `LatestValue` declarations of a role class, by attribute."""
+    attributes = cls.plugin_attributes.get(SenderDeclaration.PLUGIN_NAME, ())
+    return {attribute: getattr(cls, attribute) for attribute in attributes}
+
+
+class Senders:
+    """The senders of an actor's roles."""
+
+    def __init__(self, make_outlet: Callable[[str], Outlet]) -> None:
+        self._make_outlet = make_outlet
+        #: only for the roles that have any
+        self._by_role: dict[str, list[Sender]] = {}
+
+    def add_role(self, name: str, role: Role) -> list[Sender]:
+        """Give the declarations of a new role their senders, and return these."""
+        for attribute in declared_senders(type(role)):
+            declaration: SenderDeclaration[Sender] = getattr(role, attribute)
+            declaration._connected = declaration._make_sender(self._make_outlet(name), attribute)
+            self._by_role.setdefault(name, []).append(declaration._connected)
+        return self._by_role.get(name, [])
+
+    def stop_waits(self, name: str) -> None:
+        """See `Sender.stop_waits`."""
+        for sender in self._by_role.get(name, ()):
+            sender.stop_waits()
+
+    def remove_role(self, name: str) -> None:
+        for sender in self._by_role.pop(name, ()):
+            sender.close()
+
+    def reset_after_fork(self, *, is_copy: bool) -> None:
+        for sender in chain.from_iterable(self._by_role.values()):
+            sender.reset_after_fork(is_copy=is_copy)
+
+    def describe_waits(self) -> list[dict[str, Any]]:
+        """Return an entry of a report's `waits` for each sender whose work waits for an online member."""
+        return [
+            {"role": name, "channel": "", "reason": stall[0], "for_s": stall[1], "lacks_quorum": True}
+            for name, senders in list(self._by_role.items())
+            for sender in senders
+            if (stall := sender.describe_stall()) is not None
+        ]

@@ -1,0 +1,85 @@
+"""The future of a `WorkerPool`'s job."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from roleml.core.actor.senders.base import Sender
+from roleml.core.actor.senders.outlet import TaskFailure
+from roleml.shared.executors import waiting
+
+logger = logging.getLogger("roleml.managers.task")
+
+
+class JobFuture(Future[Any]):
+    """A future whose waits count as `waiting`. It stays pending while its job runs, so `cancel` works."""
+
+    def __init__(self, sender: Sender) -> None:
+        super().__init__()
+        self._sender = sender
+        self._failure: TaskFailure | None = None
+        #: removes the job from its pool after a cancellation; None once the job has left the pool
+        self.withdraw: Callable[[], object] | None = None
+        self.when_done(JobFuture._handle_cancellation)
+
+    def result(self, timeout: float | None = None) -> Any:
+        self.exception(timeout)
+        return super().result()
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        if not self.done():
+            self._sender.require_own_process()
+            with waiting():
+                super().exception(timeout)
+        self.mark_as_read()
+        return super().exception()
+
+    def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
+        super().add_done_callback(partial(_run_callback, self._sender, fn))
+
+    # for the pool
+
+    def when_done(self, callback: Callable[[Any], object]) -> None:
+        """Work like `add_done_callback`, for a function that never waits for a job."""
+        super().add_done_callback(callback)
+
+    def succeed(self, value: Any) -> None:
+        """Set the result, unless the future was cancelled meanwhile."""
+        with suppress(InvalidStateError):
+            self.set_result(value)
+
+    def fail(self, failure: TaskFailure) -> None:
+        """Set the error of a failed task, unless the future was cancelled meanwhile."""
+        self._failure = failure
+        try:
+            self.set_exception(failure.error)
+        except InvalidStateError:
+            self.mark_as_read()
+
+    def mark_as_read(self) -> None:
+        """Keep a failure of the job from being reported as unnoticed."""
+        if self._failure is not None:
+            self._failure.mark_as_read()
+
+    def _handle_cancellation(self) -> None:
+        if self.cancelled():
+            self.set_running_or_notify_cancel()  # without this, `wait` and `as_completed` never see it
+            if (withdraw := self.withdraw) is not None:
+                withdraw()
+
+
+def _run_callback(sender: Sender, callback: Callable[[Future[Any]], object], future: Future[Any]) -> None:
+    sender.send_in_background()  # this thread would start the next job, but the callback may wait for it
+    with sender.outlet.ctx.activate():
+        try:
+            callback(future)
+        except BaseException as error:  # such as a failed check of pytest; the pool must go on
+            sender.outlet.failures.add(f"a callback of {sender.outlet.source}", sender.title, error)
+            if isinstance(error, KeyboardInterrupt):
+                raise
+            logger.exception("a callback for a job of %s failed", sender.title)

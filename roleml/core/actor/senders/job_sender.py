@@ -1,0 +1,332 @@
+"""The sender of a `WorkerPool`: it calls a task for each job, and repeats a job whose member is lost."""
+
+from __future__ import annotations
+
+import contextvars
+import logging
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from functools import partial
+
+from roleml.core.actor.senders.base import Send, Sender
+from roleml.core.actor.senders.job_future import JobFuture
+from roleml.core.actor.senders.job_queue import Affinity, JobQueue, QueuedJob
+from roleml.core.actor.senders.outlet import Outcome, Outlet, TaskFailure
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.helpers import check_cancelled
+from roleml.core.role.types import Message
+from roleml.messaging.cancellation import Cancellation, current_cancellation
+from roleml.messaging.exceptions import MessagingError
+from roleml.messaging.requests import Pending, Restarts
+from roleml.shared.clock import shared_clock
+from roleml.shared.deadline import Deadline
+from roleml.shared.executors import shared_pool
+from roleml.shared.units import counted, some_of
+
+logger = logging.getLogger("roleml.managers.task")
+
+#: The time without an online member after which waiting jobs are logged. At the start, none is known yet.
+STALL_WARNING_S = 3.0
+
+
+@dataclass(eq=False)
+class SessionState(Affinity):
+    """A session, with the process that has its state."""
+
+    #: the id of the process that has answered first; empty before that, or if the member does not tell
+    process: str = ""
+    #: the one error of all its jobs after the loss of its member
+    loss: TaskFailure | None = None
+
+
+@dataclass(eq=False)
+class _Attempt:
+    """One call of a job's task. The request is missing while it is being sent."""
+
+    member: RoleInstanceID
+    task: Pending | None = None
+
+
+@dataclass(eq=False, slots=True)
+class _Job(QueuedJob):
+    channel: str
+    message: Message
+    future: JobFuture
+    #: the submitter's variables, for tracing and accounting, but without its task
+    context: contextvars.Context
+    #: the task that has submitted it, and whose cancellation cancels it
+    submitter: Cancellation | None
+    #: None while it waits, and after its end
+    attempt: _Attempt | None = None
+    #: the members whose loss has ended an attempt
+    losses: tuple[RoleInstanceID, ...] = ()
+
+
+@dataclass(eq=False)
+class _SubmittedJobs:
+    """The unfinished jobs of one task. It is also the callback for that task's cancellation."""
+
+    futures: dict[JobFuture, None] = field(default_factory=dict)
+
+    def __call__(self) -> None:
+        shared_pool().submit(self._cancel)  # the thread that cancels must not run the futures' callbacks
+
+    def _cancel(self) -> None:
+        for future in reversed(list(self.futures)):  # the waiting ones first, or they would start
+            future.cancel()
+
+
+class JobSender(Sender):
+    """The jobs of one `WorkerPool`. Futures are completed without the lock, since they run callbacks."""
+
+    def __init__(self, outlet: Outlet, attribute: str, relationship: str, slots: int, attempts: int) -> None:
+        super().__init__(outlet, attribute, relationship)
+        self._attempts = attempts
+        self._queue = JobQueue[_Job](slots)
+        self._by_submitter: dict[Cancellation, _SubmittedJobs] = {}
+        self._is_closed = False
+        #: the time for which jobs have waited without an online member
+        self._stall: Deadline | None = None
+
+    def submit(self, channel: str, message: Message, session: SessionState | None) -> JobFuture:
+        """Queue a job. See `WorkerPool.submit`."""
+        check_cancelled()
+        message = self.outlet.copy(message, f"{self.title} ({channel})")
+        context = contextvars.copy_context()
+        submitter = current_cancellation.get()
+        if submitter is not None:
+            context.run(current_cancellation.set, None)
+        future = JobFuture(self)
+        job = _Job(session, channel, message, future, context, submitter)
+        with self._lock:
+            is_accepted = not self._is_closed and not (session is not None and session.is_broken)
+            if is_accepted:
+                self._add(job)
+        if is_accepted:
+            self._send_one()
+        elif session is not None and session.is_broken:
+            self._fail_in_session([job])
+        else:
+            future.cancel()
+        return future
+
+    def end_session(self, session: SessionState) -> None:
+        with self._lock:
+            self._queue.end_session(session)
+
+    def _add(self, job: _Job) -> None:
+        self._queue.add(job)
+        job.future.withdraw = partial(self._withdraw, job)
+        if job.submitter is None:
+            return
+        jobs = self._by_submitter.get(job.submitter)
+        if jobs is None:
+            jobs = self._by_submitter[job.submitter] = _SubmittedJobs({job.future: None})
+            job.submitter.when_cancelled(jobs)
+        elif job.submitter.cancelled:  # after the check, and perhaps after its other jobs were listed
+            shared_pool().submit(job.future.cancel)
+        jobs.futures[job.future] = None
+
+    def _remove(self, job: _Job) -> None:
+        self._queue.remove(job)
+        job.attempt = job.future.withdraw = None
+        if job.submitter is not None:
+            jobs = self._by_submitter[job.submitter]
+            del jobs.futures[job.future]
+            if not jobs.futures:
+                del self._by_submitter[job.submitter]
+                job.submitter.remove_callback(jobs)
+
+    def _withdraw(self, job: _Job) -> None:
+        """Remove a job whose future was cancelled, and cancel its task."""
+        with self._lock:
+            if job.future.withdraw is None:
+                return
+            attempt = job.attempt
+            self._remove(job)
+            self._track_stall()
+        if attempt is not None:
+            self._cancel_tasks([attempt])
+            self.send_in_background()
+
+    # attempts
+
+    def _next_send(self) -> Send | None:
+        job = self._queue.start_next()
+        self._track_stall()
+        if job is None:
+            return None
+        assert job.member is not None
+        job.attempt = _Attempt(job.member)
+        return partial(job.context.copy().run, self._send, job, job.attempt)
+
+    def _send(self, job: _Job, attempt: _Attempt) -> None:
+        restarts = Restarts.IGNORE if job.affinity is None else Restarts.IDENTIFY
+        (task,) = self.outlet.post([attempt.member], job.channel, job.message, restarts)
+        attempt.task = task
+        if job.attempt is attempt:  # read after the change: whoever ends the attempt later sees the task
+            self.outlet.when_done(task, partial(self._handle_ended_task, job, attempt, task))
+        else:
+            self.outlet.cancel(task)
+
+    def _cancel_tasks(self, attempts: Collection[_Attempt]) -> None:
+        for attempt in attempts:
+            if attempt.task is not None:
+                self.outlet.cancel(attempt.task)
+
+    def _handle_ended_task(self, job: _Job, attempt: _Attempt, task: Pending) -> None:
+        if job.attempt is not attempt:
+            return
+        outcome = self.outlet.outcome_of(task)
+        with self._lock:
+            if job.attempt is not attempt:
+                return
+            has_ended = outcome is Outcome.ABANDONED or (
+                outcome is Outcome.ANSWERED and not self._is_from_other_process(job, task)
+            )
+            if has_ended:
+                self._remove(job)
+            elif outcome is Outcome.ANSWERED:
+                self._break_sessions(self._queue.break_session(_session_of(job)))
+            else:
+                self._pause(attempt.member)
+                if job.attempt is attempt:  # otherwise, it has failed with its session
+                    self._retry(job, attempt.member, counts=outcome is Outcome.LOST)
+        if outcome is Outcome.ABANDONED:
+            job.future.cancel()
+        elif has_ended:
+            self._complete(job.future, task)
+        self._send_all()
+
+    @staticmethod
+    def _is_from_other_process(job: _Job, task: Pending) -> bool:
+        """Return True if a session's job was answered by another process than its earlier jobs."""
+        if job.affinity is None or not task.process:
+            return False
+        session = _session_of(job)
+        session.process = session.process or task.process
+        return session.process != task.process
+
+    def _complete(self, future: JobFuture, task: Pending) -> None:
+        if task.error is None:
+            try:
+                value = task.value()
+            except MessagingError:  # it cannot be decoded, which is now the task's error
+                pass
+            else:
+                future.succeed(value)
+                return
+        future.fail(self.outlet.failure_of(task))
+
+    def _retry(self, job: _Job, member: RoleInstanceID, *, counts: bool) -> None:
+        """Requeue a running job, or let it fail if this loss `counts` as its last attempt."""
+        if counts:
+            job.losses += (member,)
+        if len(job.losses) < self._attempts:
+            job.attempt = None
+            self._queue.requeue(job)
+        else:
+            self._remove(job)
+            shared_pool().submit(partial(self._give_up, job))
+
+    def _give_up(self, job: _Job) -> None:
+        text = (
+            f"{self.title} has given up a job of {job.channel!r} after {counted(self._attempts, 'attempt')}, "
+            f"since it has lost {', '.join(map(str, job.losses))}. The job may crash its member; if it does "
+            "not, raise 'attempts'"
+        )
+        job.future.fail(self.outlet.loss(job.losses[-1], job.channel, text))
+
+    # members
+
+    def _open(self, member: RoleInstanceID) -> None:
+        self._queue.open(member)
+
+    def _suspend(self, member: RoleInstanceID) -> None:
+        self._break_sessions(self._queue.suspend(member))
+
+    def _drop(self, member: RoleInstanceID, *, has_crashed: bool) -> None:
+        self._suspend(member)
+        jobs = self._queue.running_at(member)
+        self._cancel_in_background(jobs)
+        for job in reversed(jobs):
+            self._retry(job, member, counts=has_crashed)
+        self._queue.forget(member)
+
+    def _cancel_in_background(self, jobs: Collection[_Job]) -> None:
+        """End the attempts of these jobs, and cancel their tasks."""
+        attempts = [job.attempt for job in jobs if job.attempt is not None]
+        for job in jobs:
+            job.attempt = None
+        if attempts:
+            shared_pool().submit(partial(self._cancel_tasks, attempts))
+
+    def _break_sessions(self, jobs: Collection[_Job]) -> None:
+        """Remove the jobs of broken sessions, and let them fail."""
+        if jobs:
+            self._cancel_in_background(jobs)
+            for job in jobs:
+                self._remove(job)
+            shared_pool().submit(partial(self._fail_in_session, jobs))
+
+    def _fail_in_session(self, jobs: Collection[_Job]) -> None:
+        for job in jobs:
+            session = _session_of(job)
+            assert session.member is not None
+            text = (
+                f"a session of {self.title} has ended, since {session.member} was lost or has restarted; "
+                "begin a new session"
+            )
+            with self._lock:
+                session.loss = session.loss or self.outlet.loss(session.member, job.channel, text)
+            job.future.fail(session.loss)
+
+    # waits without an online member
+
+    def _track_stall(self) -> None:
+        if not self._queue.stalled_jobs:
+            self._stall = None
+        elif self._stall is None:
+            self._stall = Deadline()
+            shared_clock().after(STALL_WARNING_S, partial(self._warn_of_stall, self._stall))
+
+    def _warn_of_stall(self, stall: Deadline) -> None:
+        described = self.describe_stall()
+        if described is not None and self._stall is stall:
+            with self.outlet.ctx.activate():
+                logger.warning("%s: %s", self.title, described[0])
+
+    def describe_stall(self) -> tuple[str, float] | None:
+        stall, jobs = self._stall, self._queue.stalled_jobs
+        if stall is None or not jobs:
+            return None
+        members = self.outlet.ctx.relationships.optional_members(self.relationship)
+        if members:
+            cause = (
+                f"no member of {self.relationship!r} is online; start {some_of(sorted(map(str, members)))}"
+            )
+        else:
+            cause = f"the relationship {self.relationship!r} has no members"
+        return f"{counted(jobs, 'job')} cannot start, since {cause}", stall.waited_s
+
+    # the end of the role
+
+    def stop_waits(self) -> None:
+        self.close()
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_closed = True
+            self._pauses.clear()
+            jobs = self._queue.jobs()
+            attempts = [job.attempt for job in jobs if job.attempt is not None]
+            for job in jobs:
+                self._remove(job)
+        self._cancel_tasks(attempts)
+        for job in jobs:
+            job.future.cancel()
+
+
+def _session_of(job: _Job) -> SessionState:
+    assert isinstance(job.affinity, SessionState)
+    return job.affinity

@@ -1,0 +1,147 @@
+"""The connection between a sender and its actor."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Any
+
+from roleml.core.actor.calls import Calls
+from roleml.core.actor.error_translation import at_caller
+from roleml.core.actor.starting import Starting
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.exceptions import CallerError
+from roleml.core.role.types import Message, as_message
+from roleml.messaging.envelope import NOT_STARTED, STOPPING, Kind, remark_of
+from roleml.messaging.exceptions import CodecError, InvocationFailedError, MessagingError, MsgConnectionError
+from roleml.messaging.mailbox import Mailbox, roles_in_service
+from roleml.messaging.requests import Pending, Restarts
+from roleml.messaging.transport import Absence
+from roleml.shared.executors import Instant, shared_pool
+
+
+class Outcome(Enum):
+    """The ways in which a task of a sender ends."""
+
+    ANSWERED = auto()
+    """With a value, or with an error that another attempt would repeat."""
+    DECLINED = auto()
+    """Its member was not in service, or has stopped cleanly."""
+    LOST = auto()
+    """With a crash of its member, or at the broker."""
+    ABANDONED = auto()
+    """With the stop of the sender's own role."""
+
+
+class TaskFailure:
+    """The error of a failed task. If nobody reads it, it is reported like that of any task."""
+
+    def __init__(self, task: Pending, calls: Calls) -> None:
+        assert task.error is not None
+        self.error = at_caller(task.error) if isinstance(task.error, Exception) else task.error
+        self._task = task
+        self._unread = calls.failures.unread
+        self._invocation = calls.invocation(task)  # it reports the failure when it is collected
+
+    def mark_as_read(self) -> None:
+        self._unread.pop(self._task, None)
+
+
+class Outlet:
+    """The services of an actor for the senders of its role `name`."""
+
+    def __init__(self, mailbox: Mailbox, starting: Starting, calls: Calls, name: str) -> None:
+        self.source = calls.address(name)
+        self.ctx = calls.ctx
+        self.failures = calls.failures
+        self._mailbox = mailbox
+        self._starting = starting
+        self._calls = calls
+
+    @property
+    def is_held(self) -> bool:
+        """True while the role's calls wait for ``wait_for_members_s``."""
+        return self.source.instance_name in self._starting.held
+
+    def await_release(self) -> None:
+        """Wait while the role is held."""
+        self._starting.wait(self.source.instance_name)
+
+    def copy(self, message: Message, where: str) -> Message:
+        """Return a message that shares no memory with this one. Raises CallerError if it cannot be sent."""
+        try:
+            message = as_message(message)
+        except TypeError as error:
+            raise at_caller(CallerError(f"{where}: {error}")) from None
+        try:
+            copy: Message = self._mailbox.copy_of(message)
+        except CodecError as error:
+            raise at_caller(CallerError(str(error))) from error
+        return copy
+
+    def post(
+        self, members: list[RoleInstanceID], channel: str, message: Message, restarts: Restarts
+    ) -> list[Pending]:
+        """Call a task of each member, with one upload. The requests deliver all errors."""
+        try:
+            return self._mailbox.post(Kind.TASK, self.source, members, channel, message, restarts=restarts)
+        except MessagingError as error:
+            failed = [self._failed(member, channel, error) for member in members]
+            for task in failed:
+                task.forsaken = self._mailbox.is_released(self.source.instance_name)
+            return failed
+
+    def when_done(self, request: Pending, callback: Callable[[], Any]) -> None:
+        """Call back in a thread of the pool, even if the request is done already."""
+        self._mailbox.when_done(request, Instant(shared_pool().submit, callback))
+
+    def cancel(self, task: Pending) -> None:
+        """Cancel a task, unless this actor was killed: a dead process tells its members nothing."""
+        if not self._mailbox.is_killed:
+            self._mailbox.cancel(task)
+
+    def probe(self, member: RoleInstanceID) -> Pending:
+        """Ask whether a member is in service. `confirms` reads the answer."""
+        return self._mailbox.probe(member.actor_name, [member.instance_name])
+
+    def outcome_of(self, task: Pending) -> Outcome:
+        """Classify a task that is done. This may ask its member, and wait for the answer."""
+        error = task.error
+        if error is None:
+            return Outcome.ANSWERED
+        if task.forsaken:
+            return Outcome.ABANDONED
+        remark = remark_of(error)
+        if remark in (NOT_STARTED, STOPPING, Absence.NO_ACTOR.value):
+            return Outcome.DECLINED
+        if isinstance(error, MsgConnectionError):
+            has_left = not remark  # otherwise, the broker has returned the task
+            is_clean_stop = has_left and not self._mailbox.has_crashed(task.target[0])
+            return Outcome.DECLINED if is_clean_stop else Outcome.LOST
+        if isinstance(error, InvocationFailedError) and not error.remote_type:  # no handler has raised it
+            return Outcome.LOST
+        if task.accepted or self._is_in_service(RoleInstanceID(*task.target)):
+            return Outcome.ANSWERED
+        return Outcome.DECLINED  # its role was removed from an actor that still runs
+
+    def _is_in_service(self, member: RoleInstanceID) -> bool:
+        probe = self.probe(member)
+        probe.wait()
+        return confirms(probe, member)
+
+    def failure_of(self, task: Pending) -> TaskFailure:
+        return TaskFailure(task, self._calls)
+
+    def loss(self, member: RoleInstanceID, channel: str, text: str) -> TaskFailure:
+        """Return a failure with a `HandlerError` whose `lost` is True."""
+        return self.failure_of(self._failed(member, channel, MsgConnectionError(text)))
+
+    def _failed(self, member: RoleInstanceID, channel: str, error: Exception) -> Pending:
+        task = Pending("", Kind.TASK, self.source, member, channel)
+        task.fail(error)
+        return task
+
+
+def confirms(probe: Pending, member: RoleInstanceID) -> bool:
+    """Return True if the answer to `Outlet.probe` says that the member is in service."""
+    return member.instance_name in roles_in_service(probe)
