@@ -48,6 +48,8 @@ class Trainer(rml.Role):
         super().__init__()
 
 class Server(rml.Role):
+    pool = rml.WorkerPool("trainers")
+
     @rml.EventHandler("trainer", "traind", expand=True)
     def on_trained(self, _): pass
 

@@ -38,7 +38,7 @@ ESSENTIALS = f"""
     TaskCancelledError check_cancelled
     CheckpointError Relationship MergerTimeoutError MergingFailedError TaskResultCollector Promise seeded
     ConfigError ActorNotFoundError NoSuchRoleError RoleInteractionError Payload register_named_tuple
-    MessagingError Deadline RoleMLError waiting pace_training measuring
+    MessagingError Deadline RoleMLError waiting pace_training measuring WorkerPool WorkerSession LatestValue
 """
 
 # Names that applications, configuration files and the tutorial import, by module.

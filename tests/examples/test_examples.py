@@ -30,7 +30,7 @@ from tests.examples import workload
 from tests.library.federated.test_rounds import Vector
 
 #: examples with separate tests
-APART = {"tutorial", "simulation", "compose", "diloco", "lora", "updates"}
+APART = {"tutorial", "simulation", "compose", "diloco", "lora", "updates", "rl", "pipeline"}
 
 
 @pytest.fixture(autouse=True)

@@ -65,7 +65,7 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.config is None:
         raise CommandError("nothing to draw: name a configuration, or use --live for the running actors")
     check = read_or_refuse(arguments.config)
-    _write(Topology.of(check.actors), arguments)
+    _write(Topology.of(check.actors_with_roles), arguments)
     mistakes = len(check.findings.errors)
     if mistakes:
         print(

@@ -57,6 +57,7 @@ def of_handler(error: BaseException, where: str) -> RoleInteractionError:
     if isinstance(error, AssertionError):
         return CallerError(text or f"an assertion of {where} failed")
     failure = HandlerError(f"{where} raised {type(error).__name__}{text and f': {text}'}")
+    failure.lost = False  # within one actor, its cause is the handler's error, whichever that is
     if is_unreachable(error):
         with_remark(failure, UNREACHABLE)
     return failure
@@ -114,8 +115,6 @@ def at_caller(error: Exception) -> Exception:
         role_error.remote_type = error.remote_type
         role_error.remote_traceback = error.remote_traceback
         role_error.__cause__ = RemoteTraceback(error.remote_traceback) if error.remote_traceback else error
-        if isinstance(role_error, HandlerError):
-            role_error.lost = isinstance(error, MsgConnectionError)
         if remark_of(error) in (STOPPING, UNREACHABLE):
             with_remark(role_error, remark_of(error))
     elif isinstance(error, RoleInteractionError):

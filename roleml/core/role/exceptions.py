@@ -19,6 +19,9 @@ exception as the cause.
 
 from __future__ import annotations
 
+from functools import cached_property
+
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.errors import RoleMLError
 
 
@@ -46,9 +49,10 @@ class HandlerError(RoleInteractionError):
 
     code = "RML-R003"
 
-    #: True if the callee was lost or could not be reached. False if its handler failed, even because one of
-    #: the handler's own calls was lost.
-    lost: bool = False
+    @cached_property
+    def lost(self) -> bool:
+        """True if the callee was lost or unreachable; False if its handler failed, even by a lost call."""
+        return isinstance(self.__cause__, MsgConnectionError)
 
 
 class ChannelNotFoundError(RoleInteractionError):

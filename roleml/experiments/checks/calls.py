@@ -9,6 +9,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import product
 from typing import NamedTuple
 
+from roleml.core.actor.senders.base import declared_senders
+from roleml.core.actor.senders.latest_value import LatestValue
 from roleml.core.role.base import Role
 from roleml.core.role.naming import to_standardized_name
 
@@ -28,7 +30,14 @@ def calls_of(cls: type[Role]) -> set[tuple[str, str]]:
     calls without source code. A class can list such pairs in its attribute `indirect_calls`.
     """
     found = {call for call in _all_calls(cls) if call is not None}
-    return found.union(getattr(cls, "indirect_calls", ()))
+    return found.union(getattr(cls, "indirect_calls", ()), _declared_calls(cls))
+
+
+def _declared_calls(cls: type[Role]) -> Iterator[tuple[str, str]]:
+    """Yield the calls of a role's `LatestValue` and `WorkerPool` declarations. A pool has no one channel."""
+    for attribute, declaration in declared_senders(cls).items():
+        channel = declaration.channel_name if isinstance(declaration, LatestValue) else f"jobs of {attribute}"
+        yield declaration.relationship, channel
 
 
 def calls_without_wait(cls: type[Role]) -> set[tuple[str, str]]:

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.conditions import parse_conditions
 from roleml.core.actor.native import NATIVE_ROLE_NAME, NativeRole
+from roleml.core.actor.senders.base import declared_senders
+from roleml.core.actor.senders.latest_value import LatestValue
 from roleml.core.builders.arguments import check_arguments
 from roleml.core.builders.components import refuse_container, unused_keys
 from roleml.core.builders.errors import ConfigError, Problem, Problems
@@ -17,6 +19,7 @@ from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import RoleInstanceID, similar_relationship
 from roleml.core.role.base import Role
 from roleml.core.role.channels import attribute
+from roleml.core.role.declarations import declarations_of
 from roleml.core.role.elements import Element, ElementImplementation
 from roleml.core.role.mistakes import warnings_about
 from roleml.experiments.checks.calls import own_calls_of
@@ -84,6 +87,8 @@ class Check:
         self.marks = marks
         self.findings = Findings()
         self.actors: dict[str, ActorView] = {}
+        #: see `adopt_roles_of`
+        self._adopted_actors: dict[str, ActorView] | None = None
         #: True if the file contains all actors of the application
         self.has_all_actors = True
         #: True if the configuration was generated from a `federated` or `statistics` section
@@ -92,6 +97,21 @@ class Check:
     def check(self) -> Findings:
         """Check the whole configuration, and return its errors and warnings."""
         raise NotImplementedError
+
+    @property
+    def actors_with_roles(self) -> dict[str, ActorView]:
+        """The `actors`, or those of the check that knows their roles."""
+        return self._adopted_actors or self.actors
+
+    def adopt_roles_of(self, other: Check) -> None:
+        """Take the actors of a check that knows their roles, and its findings about senders.
+
+        Its other findings would reject released configurations.
+        """
+        self._adopted_actors = other.actors
+        code = Code.SENDER.value
+        self.findings.errors += [each for each in other.findings.errors if each.code == code]
+        self.findings.warnings += [each for each in other.findings.warnings if each.code == code]
 
     def error(self, path: KeyPath, text: str, code: Code, *, at_value: bool = False) -> None:
         """Record an error at the configuration key `path`, or with `at_value` at that key's value."""
@@ -222,6 +242,7 @@ class Check:
             for name, role in actor.roles.items():
                 if role.cls is not None:
                     self._check_handlers(actor, name, role)
+                    self._check_senders(actor, role)
                 if self.has_all_actors:
                     self._check_callers(role)
         self._warn_of_unprotected_models()
@@ -303,6 +324,36 @@ class Check:
             if reason:
                 text = f"the conditions of {subject} can never be met: {reason}"
                 self.error(role.path, text, Code.CONDITIONS)
+
+    def _check_senders(self, actor: ActorView, role: RoleView) -> None:
+        """Check that the members of a role's `WorkerPool` and `LatestValue` declarations fit."""
+        assert role.cls is not None
+        for attribute_name, declaration in declared_senders(role.cls).items():
+            subject, name = f"{role.cls.__qualname__}.{attribute_name}", declaration.relationship
+            instances = [member.instance for member in actor.members(name)]
+            if not instances:
+                hint = did_you_mean(name, {*actor.relationships, *actor.links} - {name})
+                if hint or self.has_all_actors:  # otherwise, a manager may fill it
+                    text = f"{subject} sends tasks to {name!r}, which has no members on {actor.name}{hint}"
+                    self.warn(role.path, text, Code.SENDER)
+            if isinstance(declaration, LatestValue):
+                self._check_receivers(role, subject, declaration.channel_name, instances)
+
+    def _check_receivers(
+        self, role: RoleView, subject: str, channel: str, instances: Iterable[RoleInstanceID]
+    ) -> None:
+        """Check that the members of a `LatestValue` have its task, and run one call of it at a time."""
+        for cls, instance in self._distinct_role_classes(instances):
+            calls = f"{subject} calls the task {channel!r} of {instance} ({cls.__qualname__})"
+            if channel in cls.services and channel not in cls.tasks:
+                text = f"{calls}, which is a service; declare it with @rml.Task(concurrency=1)"
+                self.error(role.path, text, Code.SENDER)
+            elif channel not in cls.tasks:
+                text = f"{calls}, which does not exist{did_you_mean(channel, cls.tasks)}"
+                self.error(role.path, text, Code.SENDER)
+            elif declarations_of(cls).of(cls.tasks[channel]).concurrency != 1:
+                text = f"{calls}, where an older value may follow a newer one; give it concurrency=1"
+                self.warn(role.path, text, Code.SENDER)
 
     def _distinct_role_classes(
         self, instances: Iterable[RoleInstanceID]

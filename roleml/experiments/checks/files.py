@@ -114,6 +114,7 @@ def check_config(
             if profiles_have_roles and isinstance(check, RunCheck):  # a list with a section `experiment`
                 with_roles = ActorsCheck(config, marks)
                 with_roles.check()
+                check.adopt_roles_of(with_roles)
             with OptionalSearch("the order of starting"):
                 note_start_order(with_roles)
             with OptionalSearch("the names of the relationships"):

@@ -27,6 +27,7 @@ class Code(Enum):
     ROUNDS = "RML-C113"
     MODEL = "RML-C114"
     START_ORDER = "RML-C115"
+    SENDER = "RML-C116"
 
 
 @dataclass

@@ -292,3 +292,43 @@ def test_a_call_goes_to_the_own_role_only_if_the_relationship_has_no_members() -
     assert edges(actor("a", roles), other) == {"a/x call a/desk ask"}
     assert edges(actor("a", roles, relationships={"desk": "b/d"}), other) == {"a/x call b/d ask"}
     assert edges(actor("a", {"x": Caller}), other) == set()
+
+
+class Learner(rml.Role):
+    workers = rml.WorkerPool("worker")
+    policy = rml.LatestValue("worker", "work")
+
+
+class OrderlyWorkshop(rml.Role):
+    @rml.Task(expand=True, concurrency=1)
+    def work(self, caller: Any) -> None: ...
+
+
+class WorkDesk(rml.Role):
+    @rml.Service(expand=True)
+    def work(self, caller: Any) -> None: ...
+
+
+def learning(member: type, relationship: str = "worker", **keys: Any) -> dict[str, Any]:
+    learner = actor("a", {"x": Learner}, relationships={relationship: "b/w"})
+    return {"profiles": [learner, actor("b", {"w": member})], **keys}
+
+
+@pytest.mark.parametrize("keys", [{}, {"experiment": {"clock": "virtual"}}], ids=["list", "with experiment"])
+def test_the_members_of_a_pool_and_of_a_latest_value_are_checked_and_drawn(keys: dict[str, Any]) -> None:
+    assert found(learning(OrderlyWorkshop, **keys)) == []
+    calls = "profiles.0.roles.x: Learner.policy calls the task 'work' of b/w"
+    assert found(learning(Workshop, **keys)) == [
+        f"warning {calls} (Workshop), where an older value may follow a newer one; give it concurrency=1"
+    ]
+    assert found(learning(Plain, **keys)) == [f"error {calls} (Plain), which does not exist"]
+    assert found(learning(WorkDesk, **keys)) == [
+        f"error {calls} (WorkDesk), which is a service; declare it with @rml.Task(concurrency=1)"
+    ]
+    assert found(learning(OrderlyWorkshop, "workers", **keys)) == [
+        f"warning profiles.0.roles.x: Learner.{name} sends tasks to 'worker', which has no members on a; "
+        "did you mean 'workers'?"
+        for name in ("workers", "policy")
+    ]
+    (edge,) = Topology.of(checked(learning(Workshop, **keys)).actors_with_roles).edges
+    assert edge == (("a", "x"), ("b", "w"), ("jobs of workers", "work"), "call")

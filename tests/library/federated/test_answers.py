@@ -252,3 +252,44 @@ def test_a_run_waits_for_a_given_number_or_for_ten_seconds_after_the_last_start(
     server.now += since_s
     clients.wait_for(number, server.logger)
     assert awaited == [(number or 3) - 1] * waits
+
+
+def test_a_second_call_of_a_busy_client_warns_that_its_first_answer_is_dropped(
+    server: Server, caplog: pytest.LogCaptureFixture
+) -> None:
+    answers = server.asking(A)
+    answers.ask({B: MESSAGE})
+    assert not caplog.messages
+    answers.ask({A: MESSAGE})
+    (warning,) = caplog.messages
+    assert "its first answer is dropped" in warning
+    assert "rml.WorkerPool" in warning
+
+
+@pytest.mark.parametrize(
+    ("args", "is_quiet"), [({"job": 1000}, True), ({"job": 2}, False), ({"job": 1000, "more": 1}, False)]
+)
+def test_another_message_for_a_client_that_was_lost_warns_that_it_is_not_sent(
+    server: Server, caplog: pytest.LogCaptureFixture, args: dict[str, int], is_quiet: bool
+) -> None:
+    answers = Answers(server, "train")
+    answers.ask({A: Message({"job": int("1000")})})
+    answers.record(A, "lost")
+    (answer,) = answers.until(Deadline(0))
+    assert answer.error.lost
+    answers.ask({A: Message(args)})
+    assert len(server.tasks[A]) == 1
+    assert ["was not sent" in text and "rml.WorkerPool" in text for text in caplog.messages] == (
+        [] if is_quiet else [True]
+    )
+
+
+def test_calling_an_unreachable_client_again_gives_no_warning(
+    server: Server, caplog: pytest.LogCaptureFixture
+) -> None:
+    answers = server.asking(A, waits=True)
+    server.disconnect(A)
+    answers.record(A, "back")
+    assert arrived(answers) == []
+    assert len(server.tasks[A]) == 2
+    assert not caplog.messages

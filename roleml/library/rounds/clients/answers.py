@@ -166,8 +166,8 @@ class Answers:
     def ask(self, messages: Mapping[RoleInstanceID, Message]) -> None:
         """Call the task of each client, without waiting. Clients with the same message share an upload.
 
-        A client has one call at a time. An `absent` one does not get the new message: its first call is waited
-        for again. The first answer of a `pending` one is dropped. For a queue of jobs, use `WorkerPool`.
+        A client has one call at a time. An `absent` one does not get the new message: its first call is
+        waited for again. The first answer of a `pending` one is dropped. For jobs, use `WorkerPool`.
         """
         if self.warns_of_dropped_work:
             self._warn_of_dropped_work(messages)

@@ -1,0 +1,17 @@
+# Four workers, a buffer and a learner. One worker is ten times slower, and one is killed and returns.
+wait_for_members_s: 60
+profiles:
+  - name: center
+    roles: {buffer: reinforce.Buffer, learner: reinforce.Learner}
+    relationships: {worker: [fast1/worker, fast2/worker, slow/worker, killed/worker]}
+  - name: fast1
+    roles: &fast {worker: {class: reinforce.Worker, options: {step_s: 0.0002}}}
+    relationships: &center {buffer: [center/buffer]}
+  - {name: fast2, roles: *fast, relationships: *center}
+  - {name: killed, roles: *fast, relationships: *center}
+  - name: slow
+    roles: {worker: {class: reinforce.Worker, options: {step_s: 0.002}}}
+    relationships: *center
+experiment:
+  devices:
+    killed: {running: [[0, 4], [9, null]]}

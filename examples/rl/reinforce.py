@@ -1,0 +1,109 @@
+"""Asynchronous REINFORCE on CartPole: workers play with their newest policy, and a learner improves it."""
+
+import contextlib
+import queue
+import threading
+import time
+from typing import Any
+
+import gymnasium
+import numpy as np
+
+import roleml.essentials as rml
+
+MOST_EPISODES = 10_000
+
+
+class Worker(rml.Role, rml.Runnable):
+    """Plays episodes. Each step of its environment takes `step_s` seconds."""
+
+    def __init__(self, step_s: float) -> None:
+        super().__init__()
+        self.step_s = step_s
+        self.has_policy = threading.Event()
+
+    @rml.Task(expand=True, concurrency=1)
+    def adopt(self, _: rml.RoleInstanceID, version: int, theta: np.ndarray, is_final: bool) -> None:
+        self.policy = version, theta, is_final
+        self.has_policy.set()
+
+    def run(self) -> None:
+        env = gymnasium.make("CartPole-v1")
+        env.np_random = np.random.default_rng([self.ctx.seed, *self.profile.name.encode()])
+        self.has_policy.wait()
+        while True:
+            version, theta, is_final = self.policy
+            if is_final:
+                return
+            gradient, reward = self.play(env, theta)
+            episode = {"version": version, "reward": reward}
+            self.call_task("buffer", "put", episode, {"gradient": gradient}).result()
+
+    def play(self, env: Any, theta: np.ndarray) -> tuple[np.ndarray, float]:
+        """Return the gradient of the actions' log-probability, and the return of one episode."""
+        state, _ = env.reset()
+        gradient, total, is_over = np.zeros_like(theta), 0.0, False
+        while not is_over:
+            chance_of_right = 1 / (1 + np.exp(-state @ theta))
+            action = int(env.np_random.random() < chance_of_right)
+            gradient += (action - chance_of_right) * state
+            state, reward, has_fallen, has_timed_out, _ = env.step(action)
+            total += reward
+            is_over = has_fallen or has_timed_out
+        time.sleep(total * self.step_s)  # each step has the reward 1
+        return gradient, total
+
+
+class Buffer(rml.Role):
+    """Holds a few episodes. If it is full, a worker waits, and after a second its episode is dropped."""
+
+    def __init__(self, capacity: int = 8) -> None:
+        super().__init__()
+        self.episodes: queue.Queue[dict[str, Any]] = queue.Queue(capacity)
+
+    @rml.Task(expand=True, self_contained=True)
+    def put(self, worker: rml.RoleInstanceID, **episode: Any) -> None:
+        with rml.waiting(), contextlib.suppress(queue.Full):
+            self.episodes.put({"worker": worker.actor_name, **episode}, timeout=1)
+
+    @rml.Service(expand=True)
+    def take(self, _: rml.RoleInstanceID) -> dict[str, Any] | None:
+        with contextlib.suppress(queue.Empty):
+            return self.episodes.get(timeout=1)
+        return None
+
+
+class Learner(rml.Role, rml.Runnable):
+    """Takes a gradient step for each batch, and drops episodes that are more than `max_lag` versions old."""
+
+    policy = rml.LatestValue("worker", "adopt")
+    metrics = rml.Metrics()
+
+    def __init__(self, batch_size: int = 8, lr: float = 0.5, max_lag: int = 3, goal: float = 475) -> None:
+        super().__init__()
+        self.batch_size, self.lr, self.max_lag, self.goal = batch_size, lr, max_lag, goal
+
+    def run(self) -> None:
+        theta, version, returns = np.zeros(4), 0, list[float]()
+        while len(returns) < 100 or np.mean(returns[-100:]) < self.goal:
+            self.policy.publish({"version": version, "is_final": False}, {"theta": theta})
+            batch = [self.take_fresh_episode(version) for _ in range(self.batch_size)]
+            rewards = np.array([episode["reward"] for episode in batch])
+            step = (rewards - rewards.mean()) @ np.array([episode["gradient"] for episode in batch])
+            theta += self.lr * step / (np.linalg.norm(step) + 1e-9)
+            version += 1
+            returns += rewards.tolist()
+            self.metrics.log(version, mean_return=np.mean(returns[-100:]))
+            if len(returns) > MOST_EPISODES:
+                raise RuntimeError(f"{len(returns)} episodes have not reached a mean return of {self.goal}")
+        self.policy.publish({"version": version, "is_final": True}, {"theta": theta})
+        self.policy.flush(timeout_s=60)
+        print(f"a mean return of {np.mean(returns[-100:]):.0f} after {len(returns)} episodes")
+
+    def take_fresh_episode(self, version: int) -> Any:
+        while True:
+            if episode := self.call("buffer", "take"):
+                lag = version - episode["version"]
+                self.metrics.log(version, **{f"lag_{episode['worker']}": lag})
+                if lag <= self.max_lag:
+                    return episode
