@@ -27,7 +27,7 @@ def test_an_example_fits_on_a_page(folder, most):
 def learn(folder, *options):
     """Run the RL example, check its return, and return its curves."""
     config = str(EXAMPLES_FOLDER / "rl" / "config.yaml")
-    code, output = run_program(folder, "simulate", config, "--strict", "-o", "run", *options)
+    code, output = run_program(folder, "roleml", "simulate", config, "--strict", "-o", "run", *options)
     assert code == 0, output
     assert "Traceback" not in output
     assert int(re.search(r"a mean return of (\d+) after \d+ episodes", output)[1]) >= 475
@@ -96,7 +96,7 @@ def check_pipeline(folder, model, *options):
     shutil.copytree(EXAMPLES_FOLDER / "pipeline", folder, dirs_exist_ok=True)
     config = folder / "config.yaml"
     config.write_text(config.read_text(encoding="utf-8").replace(MODEL, model), encoding="utf-8")
-    code, output = run_program(folder, "simulate", "config.yaml", "--strict", *options)
+    code, output = run_program(folder, "roleml", "simulate", "config.yaml", "--strict", *options)
     assert code == 0, output
     tails = re.findall(r"\b(tail\d): ['\"]", output)
     assert len(tails) == COUNT

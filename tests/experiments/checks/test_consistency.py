@@ -331,4 +331,9 @@ def test_the_members_of_a_pool_and_of_a_latest_value_are_checked_and_drawn(keys:
         for name in ("workers", "policy")
     ]
     (edge,) = Topology.of(checked(learning(Workshop, **keys)).actors_with_roles).edges
-    assert edge == (("a", "x"), ("b", "w"), ("jobs of workers", "work"), "call")
+    assert (edge.source, edge.target, edge.labels, edge.kind) == (
+        ("a", "x"),
+        ("b", "w"),
+        ("jobs of workers", "work"),
+        "call",
+    )

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from roleml.core.logs import logged_warnings
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
 from roleml.library.rounds.clients import answers as answers_module
@@ -54,6 +55,7 @@ class Server:
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Server:
     server = Server()
+    logged_warnings.clear()
     for module in (answers_module, clients_module):
         monkeypatch.setattr(
             module, "time", SimpleNamespace(monotonic=lambda: server.now, sleep=lambda _: None)
