@@ -30,8 +30,6 @@ from benchmarks.messaging.broker import open_url
 from benchmarks.messaging.raw_pika import DEADLINE_S
 from benchmarks.messaging.runtime_broker import ROLE, Receiver, Runtime, actor
 from benchmarks.rows import Row, at_most, report, write
-from roleml.messaging.rabbitmq.admin.management import ManagementAPI
-from roleml.messaging.rabbitmq.url import BrokerURL
 
 R = TypeVar("R", bound=rml.Role)
 
@@ -42,8 +40,6 @@ TURNS = 7
 JOB_SECONDS = (0.3, 0.8, 2.0)
 TIMED_JOBS = 300
 VALUES, VALUE_BYTES = 50, 1_000_000
-#: The management API's figures are up to five seconds late.
-STATISTICS_S = 12
 
 
 class Boss(rml.Role):
@@ -77,7 +73,8 @@ def _require_echo(results: list[int]) -> None:
 def _start(stack: ExitStack, url: str, role: R, members: Sequence[rml.RoleInstanceID] = ()) -> R:
     host = actor(f"bench-{uuid.uuid4().hex[:12]}", url)
     stack.callback(host.stop)
-    host.ctx.relationships.add_to_relationship("worker", *members)
+    if members:
+        host.ctx.relationships.add_to_relationship("worker", *members)
     host.add_role(ROLE, role)
     host.start()
     return role
@@ -202,7 +199,7 @@ def unequal_workers(_: str) -> Iterator[Row]:
     with tempfile.TemporaryDirectory() as folder:
         config = Path(folder, "app.json")
         config.write_text(json.dumps({"profiles": profiles}), encoding="utf-8")
-        words = ["simulate", str(config), "--clock", "virtual", "-o", str(Path(folder, "run"))]
+        words = ["simulate", str(config), "--clock", "virtual", "-q", "-o", str(Path(folder, "run"))]
         output = subprocess.check_output([sys.executable, "-m", "roleml", *words], cwd=ROOT, text=True)
     seconds = float(re.findall(r"seconds: (\S+)", output)[0])
     ends_s = sorted(job_s * number for job_s in JOB_SECONDS for number in range(1, TIMED_JOBS + 1))
@@ -224,12 +221,14 @@ class Adopter(rml.Role):
         self.may_finish.wait(DEADLINE_S)
 
 
-def backlog(url: str) -> Iterator[Row]:
+def backlog(_: str) -> Iterator[Row]:
     """Publish to a member that is busy, and to one that is killed while it has the first value."""
-    broker, may_finish = BrokerURL.parse(url), threading.Event()
-    with ExitStack() as stack:
-        slow, absent = (_start(stack, url, Adopter(may_finish)) for _ in range(2))
-        policy = _start(stack, url, Boss(), [slow.id, absent.id]).policy
+    from tests.broker.node import Node
+
+    may_finish = threading.Event()
+    with Node() as node, ExitStack() as stack:  # a private node, whose queues can be listed
+        slow, absent = (_start(stack, node.url(), Adopter(may_finish)) for _ in range(2))
+        policy = _start(stack, node.url(), Boss(), [slow.id, absent.id]).policy
         stack.callback(may_finish.set)
         for version in range(VALUES):
             policy.publish({}, {"weights": np.full(VALUE_BYTES, version, np.uint8)})
@@ -237,10 +236,8 @@ def backlog(url: str) -> Iterator[Row]:
                 assert isinstance(absent.base, rml.BaseActor)
                 absent.base.kill()
             time.sleep(0.05)
-        time.sleep(STATISTICS_S)
-        queues = ManagementAPI.beside(broker).get("queues", broker.vhost, columns=["name", "message_bytes"])
-    actors = (slow.profile.name, absent.profile.name)
-    nbytes = sum(each["message_bytes"] for each in queues if any(name in each["name"] for name in actors))
+        queues = json.loads(node.ctl("list_queues", "message_bytes", "--formatter", "json"))
+    nbytes = sum(queue["message_bytes"] for queue in queues)
     name = "values at the broker after 50, a slow and an absent member"
     yield at_most(name, round(nbytes / VALUE_BYTES, 2), 2, f"{nbytes:,} bytes")
 

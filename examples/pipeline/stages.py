@@ -1,5 +1,7 @@
 """GPT-2 as a pipeline of two stages. If a replica of the second stage is lost, another one takes over."""
 
+from __future__ import annotations
+
 import uuid
 from typing import Any
 

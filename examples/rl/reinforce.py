@@ -1,5 +1,7 @@
 """Asynchronous REINFORCE on CartPole: workers play with their newest policy, and a learner improves it."""
 
+from __future__ import annotations
+
 import contextlib
 import queue
 import threading

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import ast
+import os
 import re
 import shutil
+import signal
 
 import pytest
 
 from examples.tools import rl_plot
 from examples.tools.table import EXAMPLES_FOLDER
-from tests.programs import run_program
+from tests.actors import DEADLINE_S, Actors
+from tests.programs import Program, run_program
 
 PROMPT, COUNT = "The history of the city began when", 12
 MODEL = "distilbert/distilgpt2"
+RL = str(EXAMPLES_FOLDER / "rl" / "config.yaml")
 
 
 @pytest.mark.parametrize(("folder", "most"), [("rl", 100), ("pipeline", 110)])
@@ -24,12 +28,32 @@ def test_an_example_fits_on_a_page(folder, most):
     assert all(part in page for part in ("```mermaid", "## Results", f"examples/{folder}/config.yaml"))
 
 
-def learn(folder, *options):
-    """Run the RL example, check its return, and return its curves."""
-    config = str(EXAMPLES_FOLDER / "rl" / "config.yaml")
-    code, output = run_program(folder, "roleml", "simulate", config, "--strict", "-o", "run", *options)
+def simulate(folder, config):
+    code, output = run_program(
+        folder, "roleml", "simulate", config, "--clock", "virtual", "--strict", "-o", "run"
+    )
     assert code == 0, output
     assert "Traceback" not in output
+    return output
+
+
+def run_as_processes(folder, config, broker_url, cue, choose_victim):
+    """Return the output of `roleml batch`. At the first line with the `cue`, one actor is killed."""
+    options = ["--exit-when-done", "--restart", "on-failure", "--broker", broker_url, "-o", "run"]
+    actors = Actors()
+    actors.broker = broker_url
+    try:
+        observer = actors.start("observer")
+        with Program(folder, "roleml", "batch", config, *options) as batch:
+            victim = choose_victim(batch.line_with(cue))
+            os.kill(observer.reports_of([victim], DEADLINE_S)[victim]["pid"], signal.SIGKILL)
+            assert batch.end() == 0, batch.text
+            return batch.text
+    finally:
+        actors.stop()
+
+
+def curves_at_goal(folder, output):
     assert int(re.search(r"a mean return of (\d+) after \d+ episodes", output)[1]) >= 475
     curves = rl_plot.read_curves(folder / "run" / "record.csv")
     assert curves["mean_return"][-1][1] >= 475
@@ -37,7 +61,7 @@ def learn(folder, *options):
 
 
 def test_the_learner_reaches_its_goal_with_a_slow_worker_and_a_killed_one(tmp_path):
-    curves = learn(tmp_path, "--clock", "virtual")
+    curves = curves_at_goal(tmp_path, simulate(tmp_path, RL))
     assert max(lag for _, lag in curves["lag_slow"]) > rl_plot.MAX_LAG
     before = [time_s for time_s, _ in curves["lag_killed"] if time_s < 8.5]
     after = [lag for time_s, lag in curves["lag_killed"] if time_s >= 8.5]
@@ -54,8 +78,10 @@ def test_the_plot_needs_a_run_of_the_example(tmp_path, capsys):
 
 
 @pytest.mark.long
+@pytest.mark.posix
 def test_the_learner_reaches_its_goal_as_processes(tmp_path, broker_url):
-    curves = learn(tmp_path, "--processes", "--broker", broker_url)
+    output = run_as_processes(tmp_path, RL, broker_url, "mean_return", lambda _: "killed")
+    curves = curves_at_goal(tmp_path, output)
     assert {name for name in curves if name.startswith("lag_")} == {
         f"lag_{worker}" for worker in ("fast1", "fast2", "slow", "killed")
     }
@@ -78,7 +104,7 @@ def save_tiny_model(folder):
         transformers.GPT2LMHeadModel(config).save_pretrained(folder)
 
 
-def text_of_whole_model(name):
+def text_of_whole_model(name, count):
     import torch
     import transformers
 
@@ -86,33 +112,42 @@ def text_of_whole_model(name):
     tokenizer = transformers.AutoTokenizer.from_pretrained(name)
     tokens = tokenizer.encode(PROMPT)
     with torch.no_grad():
-        for _ in range(COUNT):  # without any cache
+        for _ in range(count):  # without any cache
             tokens.append(int(model(torch.tensor([tokens])).logits[0, -1].argmax()))
     return tokenizer.decode(tokens)
 
 
-def check_pipeline(folder, model, *options):
-    expected = text_of_whole_model(model)
+def copy_pipeline(folder, old, new):
     shutil.copytree(EXAMPLES_FOLDER / "pipeline", folder, dirs_exist_ok=True)
     config = folder / "config.yaml"
-    config.write_text(config.read_text(encoding="utf-8").replace(MODEL, model), encoding="utf-8")
-    code, output = run_program(folder, "roleml", "simulate", "config.yaml", "--strict", *options)
-    assert code == 0, output
+    config.write_text(config.read_text(encoding="utf-8").replace(old, new), encoding="utf-8")
+
+
+def text_after_failover(output, count):
     tails = re.findall(r"\b(tail\d): ['\"]", output)
-    assert len(tails) == COUNT
-    assert (tails[0], tails[-1]) == ("tail1", "tail2")
-    assert ast.literal_eval(re.search(r"['\"]The history.*", output)[0]) == expected
-    return expected
+    assert len(tails) == count
+    assert tails[0] != tails[-1]
+    return ast.literal_eval(re.search(r"['\"]The history.*", output)[0])
 
 
 @pytest.mark.slow
 def test_the_pipeline_gives_the_whole_models_text_although_a_replica_is_killed(tmp_path):
     save_tiny_model(tmp_path / "tiny")
-    text = check_pipeline(tmp_path, str(tmp_path / "tiny"), "--clock", "virtual")
+    copy_pipeline(tmp_path, MODEL, str(tmp_path / "tiny"))
+    text = text_after_failover(simulate(tmp_path, "config.yaml"), COUNT)
+    assert text == text_of_whole_model(tmp_path / "tiny", COUNT)
     assert len(set(text.split()[-COUNT:])) > 3
 
 
 @pytest.mark.long
+@pytest.mark.posix
 def test_distilgpt2_gives_the_documented_text_as_processes(tmp_path, broker_url):
-    text = check_pipeline(tmp_path, MODEL, "--processes", "--broker", broker_url)
-    assert text in (EXAMPLES_FOLDER / "pipeline" / "README.md").read_text(encoding="utf-8")
+    count = 60  # so that the kill comes before the end
+    expected = text_of_whole_model(MODEL, count)
+    copy_pipeline(tmp_path, f"count: {COUNT}", f"count: {count}")
+    output = run_as_processes(
+        tmp_path, "config.yaml", broker_url, ": ' the'", lambda line: re.search(r"tail\d", line)[0]
+    )
+    assert text_after_failover(output, count) == expected
+    page = (EXAMPLES_FOLDER / "pipeline" / "README.md").read_text(encoding="utf-8")
+    assert expected.startswith(re.search(f"{PROMPT}.*", page)[0])
