@@ -40,6 +40,7 @@ def simulate(folder, config):
 def run_as_processes(folder, config, broker_url, cue, choose_victim):
     """Return the output of `roleml batch`. At the first line with the `cue`, one actor is killed."""
     options = ["--exit-when-done", "--restart", "on-failure", "--broker", broker_url, "-o", "run"]
+    options += ["--src", str((folder / config).parent)]
     actors = Actors()
     actors.broker = broker_url
     try:
@@ -142,7 +143,7 @@ def test_the_pipeline_gives_the_whole_models_text_although_a_replica_is_killed(t
 @pytest.mark.long
 @pytest.mark.posix
 def test_distilgpt2_gives_the_documented_text_as_processes(tmp_path, broker_url):
-    count = 60  # so that the kill comes before the end
+    count = 40  # so that the kill comes before the end
     expected = text_of_whole_model(MODEL, count)
     copy_pipeline(tmp_path, f"count: {COUNT}", f"count: {count}")
     output = run_as_processes(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import threading
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
@@ -15,8 +16,9 @@ from roleml.core.actor.senders.outlet import Outlet, confirms
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.types import PluginAttribute
+from roleml.messaging.requests import Pending
 from roleml.shared.clock import shared_clock
-from roleml.shared.executors import shared_pool
+from roleml.shared.executors import Instant, shared_pool
 from roleml.shared.forks import REMEDY, renew_locks
 
 S = TypeVar("S", bound="Sender")
@@ -49,6 +51,9 @@ class Sender(ABC):
         self._lock = threading.Lock()
         self._is_sending = False
         self._pauses: dict[RoleInstanceID, _Pause] = {}
+        #: the handlers of tasks that have succeeded, and whether a thread is about to call them
+        self._successes: deque[Callable[[], None]] = deque()
+        self._is_woken = False
         self._is_forked = False
 
     # news from `Members`, in order; these methods do not block
@@ -59,14 +64,14 @@ class Sender(ABC):
             for member in members:
                 self._pauses.pop(member, None)
                 self._open(member)
-        self.send_in_background()
+        self.continue_in_background()
 
     def remove_member(self, member: RoleInstanceID, *, has_crashed: bool) -> None:
         """Record that a member is offline, or has left the relationship."""
         with self._lock:
             self._pauses.pop(member, None)
             self._drop(member, has_crashed=has_crashed)
-        self.send_in_background()
+        self.continue_in_background()
 
     # the end of the role
 
@@ -80,6 +85,7 @@ class Sender(ABC):
     def reset_after_fork(self, *, is_copy: bool) -> None:
         """Leave all work to the parent, if that has started the actor."""
         renew_locks(self)
+        self._is_woken = False
         self._is_forked = is_copy
 
     def require_own_process(self) -> None:
@@ -111,9 +117,38 @@ class Sender(ABC):
 
     # sending
 
-    def send_in_background(self) -> None:
-        """Let another thread make the calls that are due."""
-        shared_pool().submit(self._send_all)
+    def continue_in_background(self) -> None:
+        """Let another thread handle the tasks that have succeeded, and make the calls that are due."""
+        if not self._is_woken:  # two threads that pass this together only wake one too many
+            self._is_woken = True
+            shared_pool().submit(self._continue)
+
+    def _continue(self) -> None:
+        self._is_woken = False
+        while self._successes:
+            try:
+                handle = self._successes.popleft()
+            except IndexError:  # another thread has taken it
+                break
+            handle()
+        self._send_from(self._begin_sending())
+
+    def _when_ended(self, task: Pending, handle: Callable[[], None]) -> None:
+        """Call `handle` in a thread of the pool when a task has ended. Due calls follow."""
+        self.outlet.when_done(task, Instant(self._pass_on, task, handle))
+
+    def _pass_on(self, task: Pending, handle: Callable[[], None]) -> None:
+        if (
+            task.error is None
+        ):  # tasks that succeed together share a thread, which saves a tenth of a tiny job
+            self._successes.append(handle)
+            self.continue_in_background()
+        else:
+            shared_pool().submit(partial(self._handle_failure, handle))  # this may wait for its member
+
+    def _handle_failure(self, handle: Callable[[], None]) -> None:
+        handle()
+        self.continue_in_background()
 
     def _send_one(self) -> None:
         """Make one call in the user's thread, and leave any others to another thread."""
@@ -126,9 +161,6 @@ class Sender(ABC):
             following = self._continue_sending()
             if following is not None:
                 shared_pool().submit(partial(self._send_from, following))
-
-    def _send_all(self) -> None:
-        self._send_from(self._begin_sending())
 
     def _send_from(self, send: Send | None) -> None:
         while send is not None:
@@ -185,7 +217,7 @@ class Sender(ABC):
                 self._open(member)
             else:
                 self._probe_later(member, pause)
-        self._send_all()
+        self.continue_in_background()
 
 
 class SenderDeclaration(PluginAttribute, ABC, Generic[S]):

@@ -28,16 +28,19 @@ class JobFuture(Future[Any]):
         self.when_done(JobFuture._handle_cancellation)
 
     def result(self, timeout: float | None = None) -> Any:
-        self.exception(timeout)
+        self._await_outcome(timeout)
         return super().result()
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
+        self._await_outcome(timeout)
+        return super().exception()
+
+    def _await_outcome(self, timeout_s: float | None) -> None:
         if not self.done():
             self._sender.require_own_process()
             with waiting():
-                super().exception(timeout)
+                super().exception(timeout_s)
         self.mark_as_read()
-        return super().exception()
 
     def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
         super().add_done_callback(partial(_run_callback, self._sender, fn))
@@ -74,7 +77,7 @@ class JobFuture(Future[Any]):
 
 
 def _run_callback(sender: Sender, callback: Callable[[Future[Any]], object], future: Future[Any]) -> None:
-    sender.send_in_background()  # this thread would start the next job, but the callback may wait for it
+    sender.continue_in_background()  # the callback may wait for a job that this thread would handle
     with sender.outlet.ctx.activate():
         try:
             callback(future)

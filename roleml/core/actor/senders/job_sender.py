@@ -147,7 +147,7 @@ class JobSender(Sender):
             self._track_stall()
         if attempt is not None:
             self._cancel_tasks([attempt])
-            self.send_in_background()
+            self.continue_in_background()
 
     # attempts
 
@@ -158,14 +158,14 @@ class JobSender(Sender):
             return None
         assert job.member is not None
         job.attempt = _Attempt(job.member)
-        return partial(job.context.copy().run, self._send, job, job.attempt)
+        return partial(job.context.run, self._send, job, job.attempt)
 
     def _send(self, job: _Job, attempt: _Attempt) -> None:
         restarts = Restarts.IGNORE if job.affinity is None else Restarts.IDENTIFY
         (task,) = self.outlet.post([attempt.member], job.channel, job.message, restarts)
         attempt.task = task
         if job.attempt is attempt:  # read after the change: whoever ends the attempt later sees the task
-            self.outlet.when_done(task, partial(self._handle_ended_task, job, attempt, task))
+            self._when_ended(task, partial(self._handle_ended_task, job, attempt, task))
         else:
             self.outlet.cancel(task)
 
@@ -196,7 +196,6 @@ class JobSender(Sender):
             job.future.cancel()
         elif has_ended:
             self._complete(job.future, task)
-        self._send_all()
 
     @staticmethod
     def _is_from_other_process(job: _Job, task: Pending) -> bool:

@@ -90,7 +90,7 @@ class ValueSender(Sender):
         for (member, delivery), task in zip(deliveries.items(), tasks, strict=True):
             delivery.task = task
             if self._deliveries.get(member) is delivery:  # read after the change: a later `_drop` sees it
-                self.outlet.when_done(task, partial(self._handle_ended_task, member, delivery, task))
+                self._when_ended(task, partial(self._handle_ended_task, member, delivery, task))
             else:
                 self.outlet.cancel(task)
 
@@ -112,7 +112,6 @@ class ValueSender(Sender):
             elif task.error is not None:
                 self._failed.add(member)
             self._changed.notify_all()
-        self._send_all()
 
     def _report_failure(self, member: RoleInstanceID, error: BaseException) -> None:
         if isinstance(error, Exception):

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from enum import Enum, auto
-from typing import Any
 
 from roleml.core.actor.calls import Calls
 from roleml.core.actor.error_translation import at_caller
@@ -17,7 +15,7 @@ from roleml.messaging.exceptions import CodecError, InvocationFailedError, Messa
 from roleml.messaging.mailbox import Mailbox, roles_in_service
 from roleml.messaging.requests import Pending, Restarts
 from roleml.messaging.transport import Absence
-from roleml.shared.executors import Instant, shared_pool
+from roleml.shared.executors import Instant
 
 
 class Outcome(Enum):
@@ -91,9 +89,8 @@ class Outlet:
                 task.forsaken = self._mailbox.is_released(self.source.instance_name)
             return failed
 
-    def when_done(self, request: Pending, callback: Callable[[], Any]) -> None:
-        """Call back in a thread of the pool, even if the request is done already."""
-        self._mailbox.when_done(request, Instant(shared_pool().submit, callback))
+    def when_done(self, request: Pending, callback: Instant) -> None:
+        self._mailbox.when_done(request, callback)
 
     def cancel(self, task: Pending) -> None:
         """Cancel a task, unless this actor was killed: a dead process tells its members nothing."""
