@@ -36,7 +36,7 @@ class Restarts(Enum):
     """The log says if the result may depend on state that was lost."""
     IGNORE = auto()
     IDENTIFY = auto()
-    """`Pending.process` tells which process has answered."""
+    """`Pending.process` and `Pending.role_mark` tell who has answered."""
 
 
 class Pending:
@@ -68,6 +68,7 @@ class Pending:
         "remark",
         "restarts",
         "returned",
+        "role_mark",
         "since",
         "source",
         "spans_restart",
@@ -100,8 +101,8 @@ class Pending:
         #: true if it may depend on calls whose effects were lost in a restart of its target
         self.spans_restart = False
         self.restarts = Restarts.WARN
-        #: the incarnation that has answered, if its answer names it
-        self.process = ""
+        #: the incarnation that has answered, and the mark of its role, if the answer names them
+        self.process, self.role_mark = "", 0
         #: the task whose handler sent it, if any; this request is cancelled with it
         self.caller = current_cancellation.get() if kind is not Kind.CONTROL else None
         #: the cancellation of a task that runs in this actor
@@ -345,7 +346,7 @@ class Requests:
             pending = self._pending.get(answer.id)
             if pending is None or pending.target[0] != answer.source[0]:
                 return None
-            pending.process = answer.incarnation
+            pending.process, pending.role_mark = answer.incarnation, answer.sequence
             mark = answer.sequence if pending.restarts is Restarts.WARN else 0
             if mark:
                 callee = self._process_marks.get(pending.target)

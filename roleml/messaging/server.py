@@ -114,6 +114,8 @@ class Server:
         self.tracing: Tracing | None = None
         #: by endpoint, then by kind and channel: the process mark of its answers
         self.process_marks: dict[str, dict[tuple[Kind, str], int]] = {}
+        #: by endpoint: the mark of its current role object, for tasks that ask which process answers them
+        self.role_marks: dict[str, int] = {}
         #: by endpoint and channel
         self._limits: dict[tuple[str, str], ConcurrencyLimit] = {}
         self._tasks = Tasks()
@@ -397,7 +399,8 @@ class Server:
         mark = marks.get((to.kind, to.channel), 0) if marks else 0
         envelope = Envelope(kind, to.id, to.target, to.source, to.channel, mark, answer, "", "", remark, note)
         if to.incarnation:
-            envelope = envelope._replace(incarnation=self._transport.incarnation)
+            mark = self.role_marks.get(to.target[1], 0) if to.kind is Kind.TASK else mark
+            envelope = envelope._replace(incarnation=self._transport.incarnation, sequence=mark)
         self._stats.add_message([] if to.kind is Kind.CONTROL else [envelope], body.nbytes)
         self._transport.send(self._codec.sign([envelope], body) if body.pickled else [envelope], body)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
 import random
 from collections.abc import Callable, Collection
@@ -82,6 +83,7 @@ class IncomingCalls:
         self._kept_versions: dict[str, KeptVersions] = {}
         # It has a generator of its own, since a virtual run may seed that of the system for its noise.
         self._process_mark = random.Random().randrange(RESTORED + 1, 2**31)  # a 32-bit header
+        self._role_marks = itertools.count(1)
         self._starting = True
         self._leaving = False
         #: True in a forked child, if the parent has started this actor
@@ -105,6 +107,7 @@ class IncomingCalls:
         }
         self._roles[name] = _Served(role, address, self._statuses.ctrl(name), callers, {})
         self._mailbox.server.limit_tasks(name, limits)
+        self._mailbox.server.role_marks[name] = next(self._role_marks)
         self._mailbox.transport.bind(name, cls.services, cls.tasks)
 
     def mark_answers(self, name: str, *, restored: bool) -> None:
@@ -138,6 +141,7 @@ class IncomingCalls:
         self._kept_payloads.pop(name, None)
         self._kept_versions.pop(name, None)
         self._mailbox.server.process_marks.pop(name, None)
+        self._mailbox.server.role_marks.pop(name, None)
         self._mailbox.server.limit_tasks(name, {})
         self._mailbox.transport.unbind(name, keep_tasks=keep_tasks)
 

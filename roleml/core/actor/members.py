@@ -177,6 +177,8 @@ class Members:
         follower = self._followers.get(name)
         if follower is None:
             return
+        with self._lock:
+            self._tell_senders_of_online([RoleInstanceID(self._ctx.profile.name, name)])
         with self._ctx.relationships:  # later changes are queued after these
             follower.started = True
             for handler in follower.handlers:
@@ -195,6 +197,7 @@ class Members:
             follower = self._followers.pop(name, None)
             if follower is None:
                 return
+            self._tell_senders_of_loss(RoleInstanceID(self._ctx.profile.name, name))
             for subscription in follower.subscriptions:
                 subscription.ended = True
             for handler in follower.handlers:

@@ -149,7 +149,7 @@ def wire(
         events := Events(ctx, mailbox, statuses, dispatch, MissedEvents(ctx, roles), failures),
         sources := EventSources(ctx, mailbox, statuses, events),
         members := Members(ctx, mailbox, dispatch, events, sources, senders),
-        runnables := Runnables(ctx, mailbox, stats, failures, starting.wait, senders.stop_waits),
+        runnables := Runnables(ctx, mailbox, stats, failures, starting.wait, senders),
         Handshakes(ctx, mailbox),
         Reports(
             ctx,

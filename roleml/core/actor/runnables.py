@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from concurrent.futures import CancelledError
 from contextlib import nullcontext
 from typing import Any
 
 from roleml.core.actor.failures import Failures
 from roleml.core.actor.handler_stats import MOST_CHARACTERS, HandlerStats
+from roleml.core.actor.senders.base import Senders
 from roleml.core.context import Context
 from roleml.core.logs import runs_in_killed_actor
 from roleml.core.role.base import Role
@@ -37,17 +37,10 @@ class Runnables:
         stats: HandlerStats,
         failures: Failures,
         await_members: Callable[[str], bool],
-        cancel_jobs: Callable[[str], None],
+        senders: Senders,
     ) -> None:
-        """Both functions get the name of a role.
-
-        Args:
-            await_members: called before its run(), which is left out on False.
-            cancel_jobs: called after its stop(), so that run() waits for no job of a `WorkerPool`.
-        """
-        self._cancel_jobs = cancel_jobs
-        #: the roles whose jobs were cancelled
-        self._stopping: set[str] = set()
+        """`await_members` is called with the name of a role before its run(), which is left out on False."""
+        self._senders = senders
         self._await_members = await_members
         self._ctx = ctx
         self._mailbox = mailbox
@@ -71,7 +64,6 @@ class Runnables:
             # a daemon thread: a role that ignores stop() must not keep the process from ending
             thread = threading.Thread(target=self._run, args=(name, role), name=f"role-{name}", daemon=True)
             self._ended.pop(name, None)
-            self._stopping.discard(name)
             self.threads[name] = role, thread
             thread.start()
 
@@ -88,7 +80,7 @@ class Runnables:
                 is_aborted = self._mailbox.is_released(name) and isinstance(error, HandlerError)
                 if is_aborted or runs_in_killed_actor():
                     logger.info("run() of role %s ended: %s", name, error)
-                elif name in self._stopping and isinstance(error, CancelledError):
+                elif self._senders.is_caused_by_stop(name, error):
                     failure = None
                     logger.info("run() of role %s ended, since the stop has cancelled its jobs", name)
                 else:
@@ -145,8 +137,7 @@ class Runnables:
         except BaseException as error:  # such as a cancellation of asyncio; the other roles must still stop
             self._failures.add(f"{self._ctx.profile.name}/{name}.stop()", "its role's end", error)
             logger.exception("stop() of role %s failed", name)
-        self._stopping.add(name)
-        self._cancel_jobs(name)
+        self._senders.stop_waits(name)
         if thread is threading.current_thread():
             return True  # the role ends its own actor: it cannot wait for itself
         says_how = has_own_stop(role)

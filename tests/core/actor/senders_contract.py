@@ -331,7 +331,7 @@ class PoolContract:
             held = slow.next_start()[1]
             break
         assert slow.cancelled.get(timeout=DEADLINE_S) == held
-        assert role.workers._sender._queue.jobs() == []
+        wait_until(lambda: not role.workers._sender._queue.jobs())
 
     def test_a_session_stays_with_its_member_and_new_ones_are_spread(self, actors):
         start_worker(actors, "a"), start_worker(actors, "b")
@@ -388,6 +388,47 @@ class PoolContract:
             second = start_worker(actors, "a")
             assert error_of(session.submit("count", {"session": 0})).lost
             assert second.cache == {0: 1}
+
+    @pytest.mark.parametrize("host", ["a", "lab"])
+    def test_a_session_fails_after_its_role_was_replaced_within_its_actor(self, actors, host):
+        other = actors.start("a")
+        role = boss(actors, host)
+        actor = other if host == "a" else role.base
+
+        def start_role():
+            actor.add_role("worker", Worker())
+            actor.start_role("worker")
+            assert result(role.workers.submit("square", {"n": 2})) == 4
+
+        start_role()
+        with role.workers.session() as session:
+            assert result(session.submit("count", {"session": 0})) == (host, 1)
+            actor.stop_role("worker")
+            start_role()
+            assert error_of(session.submit("count", {"session": 0})).lost
+
+    def test_an_answer_counts_even_if_the_news_of_its_members_stop_overtakes_it(self, actors, monkeypatch):
+        worker = start_worker(actors, "a")
+        role = boss(actors, "a", slots=2)
+        monkeypatch.setattr(role.workers._sender, "_pass_on", lambda *_: None)
+        with role.workers.session() as session:
+            futures = [role.workers.submit("hold", {"n": 0}), session.submit("hold", {"n": 1})]
+        worker.next_start(), worker.next_start()
+        worker.released.set()
+        wait_until(lambda: not role.base._mailbox.unanswered)
+        worker.base.stop()
+        assert list(map(result, futures)) == [("a", 0), ("a", 1)]
+
+    def test_the_jobs_of_a_lost_member_keep_their_order(self, actors):
+        first, role = start_worker(actors, "a"), boss(actors, "a", "b", slots=4)
+        futures = [role.workers.submit("hold", {"n": n}) for n in range(6)]
+        for _ in range(4):
+            first.next_start()
+        first.base.kill()
+        wait_until(lambda: role.workers._sender._queue.stalled_jobs == 6)
+        second = start_worker(actors, "b", holds=False)
+        list(map(result, futures))
+        assert [second.next_start()[1] for _ in range(6)] == list(range(6))
 
     def test_jobs_without_an_online_member_show_in_the_log_and_the_report(self, actors, caplog, monkeypatch):
         monkeypatch.setattr(job_sender, "STALL_WARNING_S", 0.3)
@@ -480,15 +521,18 @@ class LatestValueContract:
         assert set(returned.versions) == set(joined.versions) == {4}
         assert complaints(caplog) == []
 
-    def test_a_role_that_is_replaced_within_its_actor_gets_the_value(self, actors):
-        first, second = start_worker(actors, "a", holds=False), Worker(holds=False)
-        policy = boss(actors, "a").policy
-        policy.publish({"version": 1})
-        assert policy.flush(DEADLINE_S)
-        first.base.stop_role("worker")
-        first.base.add_role("worker", second)
-        first.base.start_role("worker")
-        wait_until(lambda: 1 in second.versions)
+    @pytest.mark.parametrize("host", ["a", "lab"])
+    def test_a_role_that_is_replaced_within_its_actor_gets_the_value(self, actors, host):
+        other = actors.start("a")
+        role = boss(actors, host)
+        actor = other if host == "a" else role.base
+        role.policy.publish({"version": 1})
+        for worker in (Worker(holds=False), Worker(holds=False)):
+            actor.add_role("worker", worker)
+            actor.start_role("worker")
+            wait_until(lambda worker=worker: 1 in worker.versions)
+            assert role.policy.flush(DEADLINE_S)
+            actor.stop_role("worker")
 
     def test_a_failed_handler_is_reported_and_gets_the_next_value(self, actors, caplog):
         worker = start_worker(actors, "a", holds=False)

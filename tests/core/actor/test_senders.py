@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import concurrent.futures
+import contextlib
 import gc
 import os
 import queue
 import threading
 
+import numpy as np
 import pytest
 
 import roleml.essentials as rml
 from roleml.core.actor.actor import failures_of
+from roleml.core.actor.senders.base import Sender
+from roleml.messaging.envelope import Kind
+from roleml.messaging.exceptions import InvocationFailedError
+from roleml.messaging.requests import Pending
 from roleml.testing import hosted
-from tests.actors import DEADLINE_S, at, in_thread, wait_until
+from tests.actors import DEADLINE_S, Emitter, at, in_thread, wait_until
 from tests.core.actor.senders_contract import (
     LatestValueContract,
     PoolContract,
@@ -225,6 +231,120 @@ def test_a_cancelled_task_stops_waiting_in_flush(actors):
         task.cancel()
         assert ended.wait(DEADLINE_S)
         worker.released.set()
+
+
+def test_a_member_in_the_same_actor_may_change_its_value_without_harm_to_others(actors):
+    class Trainer(Worker):
+        def adopt(self, _, version, weights):
+            super().adopt(_, version, weights)
+            weights += 7
+
+    role, local = Search(), Trainer(holds=False)
+    members = {"worker": ["lab/worker", "a/worker"]}
+    actors.start("lab", {"worker": local, "search": role}, relationships=members)
+    role.policy.publish({"version": 1}, {"weights": np.zeros(2)})
+    assert role.policy.flush(DEADLINE_S)
+    late = start_worker(actors, "a", holds=False)
+    assert role.policy.flush(DEADLINE_S)
+    assert local.values[0] == late.values[0] == (1, [0, 0])
+
+
+def test_an_abandoned_map_may_be_collected_while_the_pool_is_locked(actors):
+    start_worker(actors, "a", holds=False)
+    pool = boss(actors, "a", "absent").workers
+    results = pool.map("square", ({"n": n} for n in range(1000)))
+    next(results)
+    with pool._sender._lock:
+        in_thread(results.close).result(DEADLINE_S)
+    assert result(pool.submit("square", {"n": 3})) == 9
+
+
+def test_a_handler_may_still_use_the_pool_after_the_stop_has_ended_the_run(actors):
+    class Listener(Search, rml.Runnable):
+        def run(self):
+            self.never = self.idle.submit("square", {"n": 1})
+            has_submitted.set()
+            try:
+                self.never.result()
+            finally:
+                source.news.emit({"n": 3})
+
+        def stop(self):
+            pass
+
+        idle = rml.WorkerPool("nobody")
+
+        @rml.EventHandler("source", "news", expand=True)
+        def on_news(self, _, n):
+            squares.append(self.workers.submit("square", {"n": n}).result())
+
+    squares, source, has_submitted = [], Emitter(), threading.Event()
+    start_worker(actors, "a")
+    lab = actors.start(
+        "lab", {"source": source, "search": Listener()}, relationships={"worker": ["a/worker"]}
+    )
+    assert has_submitted.wait(DEADLINE_S)
+    assert lab.stop(DEADLINE_S)
+    assert squares == [9]
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, MemoryError])
+def test_an_error_while_sending_blocks_no_later_job_or_value(actors, monkeypatch, error):
+    worker = start_worker(actors, "a", holds=False)
+    role = boss(actors, "a")
+    assert result(role.workers.submit("square", {"n": 1})) == 1
+    post, errors = role.base._mailbox.post, []
+
+    def fail_once(kind, *arguments, **options):
+        if kind is Kind.TASK and errors:
+            raise errors.pop()
+        return post(kind, *arguments, **options)
+
+    monkeypatch.setattr(role.base._mailbox, "post", fail_once)
+    wait_until(lambda: role.policy._sender._online)
+    begin_sending, this_thread = Sender._begin_sending, threading.current_thread()
+
+    def begin_only_here_before_error(sender):  # Ctrl-C never reaches a thread of the pool
+        return None if errors and threading.current_thread() is not this_thread else begin_sending(sender)
+
+    monkeypatch.setattr(Sender, "_begin_sending", begin_only_here_before_error)
+    wait_until(lambda: not role.workers._sender._is_sending)
+    errors.append(error())
+    with pytest.raises(error):
+        role.workers.submit("square", {"n": 2}).result(DEADLINE_S)
+    assert result(role.workers.submit("square", {"n": 3})) == 9
+    wait_until(lambda: not role.policy._sender._is_sending)
+    errors.append(error())
+    with contextlib.suppress(KeyboardInterrupt):
+        role.policy.publish({"version": 1})
+    assert role.policy.flush(DEADLINE_S) == (error is KeyboardInterrupt)
+    role.policy.publish({"version": 2})
+    assert role.policy.flush(DEADLINE_S)
+    assert worker.versions[-1] == 2
+
+
+def test_a_failure_at_the_broker_is_named_and_repeated(actors, monkeypatch, caplog):
+    worker = start_worker(actors, "a", holds=False)
+    role = boss(actors, "a", attempts=2)
+    post = role.base._mailbox.post
+
+    def lose_tasks(kind, source, targets, channel, *arguments, **options):
+        if kind is not Kind.TASK:
+            return post(kind, source, targets, channel, *arguments, **options)
+        task = Pending("", kind, source, targets[0], channel)
+        task.fail(InvocationFailedError("the broker has lost it"))
+        return [task]
+
+    monkeypatch.setattr(role.base._mailbox, "post", lose_tasks)
+    error = error_of(role.workers.submit("square", {"n": 1}))
+    assert error.lost
+    assert str(error).endswith("The last error was: the broker has lost it")
+    role.policy.publish({"version": 1})
+    warning = "lab/boss.policy will send its value to a/worker again: the broker has lost it"
+    wait_until(lambda: warning in complaints(caplog))
+    monkeypatch.undo()
+    assert role.policy.flush(DEADLINE_S)
+    assert set(worker.versions) == {1}
 
 
 def test_a_killed_actor_cancels_no_task_at_its_members(actors):

@@ -7,6 +7,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Collection
+from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
@@ -76,7 +77,7 @@ class Sender(ABC):
     # the end of the role
 
     def stop_waits(self) -> None:  # noqa: B027  # optional
-        """End the waits of ``run()``, since the role's handlers have finished, and it must return."""
+        """End the waits of ``run()``, since it must return. Those of handlers go on."""
 
     @abstractmethod
     def close(self) -> None:
@@ -263,9 +264,11 @@ class Senders:
         self._make_outlet = make_outlet
         #: only for the roles that have any
         self._by_role: dict[str, list[Sender]] = {}
+        self._stopping: set[str] = set()
 
     def add_role(self, name: str, role: Role) -> list[Sender]:
         """Give the declarations of a new role their senders, and return these."""
+        self._stopping.discard(name)
         for attribute in declared_senders(type(role)):
             declaration: SenderDeclaration[Sender] = getattr(role, attribute)
             declaration._connected = declaration._make_sender(self._make_outlet(name), attribute)
@@ -274,8 +277,14 @@ class Senders:
 
     def stop_waits(self, name: str) -> None:
         """See `Sender.stop_waits`."""
-        for sender in self._by_role.get(name, ()):
-            sender.stop_waits()
+        if name in self._by_role:
+            self._stopping.add(name)
+            for sender in self._by_role[name]:
+                sender.stop_waits()
+
+    def is_caused_by_stop(self, name: str, error: BaseException) -> bool:
+        """Return True if `stop_waits` explains the error with which a role's ``run()`` has ended."""
+        return name in self._stopping and isinstance(error, CancelledError)
 
     def remove_role(self, name: str) -> None:
         for sender in self._by_role.pop(name, ()):

@@ -25,6 +25,7 @@ class JobFuture(Future[Any]):
         self._failure: TaskFailure | None = None
         #: removes the job from its pool after a cancellation; None once the job has left the pool
         self.withdraw: Callable[[], object] | None = None
+        self._withdraws_itself = True
         self.when_done(JobFuture._handle_cancellation)
 
     def result(self, timeout: float | None = None) -> Any:
@@ -64,6 +65,16 @@ class JobFuture(Future[Any]):
         except InvalidStateError:
             self.mark_as_read()
 
+    def cancel_without_withdrawal(self) -> bool:
+        """Work like `cancel`, but take no lock of the pool or its actor. Call `leave_pool` later."""
+        self._withdraws_itself = False
+        return self.cancel()
+
+    def leave_pool(self) -> None:
+        """Remove a cancelled job from its pool, and cancel its task."""
+        if (withdraw := self.withdraw) is not None:
+            withdraw()
+
     def mark_as_read(self) -> None:
         """Keep a failure of the job from being reported as unnoticed."""
         if self._failure is not None:
@@ -72,8 +83,8 @@ class JobFuture(Future[Any]):
     def _handle_cancellation(self) -> None:
         if self.cancelled():
             self.set_running_or_notify_cancel()  # without this, `wait` and `as_completed` never see it
-            if (withdraw := self.withdraw) is not None:
-                withdraw()
+            if self._withdraws_itself:
+                self.leave_pool()
 
 
 def _run_callback(sender: Sender, callback: Callable[[Future[Any]], object], future: Future[Any]) -> None:

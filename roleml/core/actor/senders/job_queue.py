@@ -1,7 +1,7 @@
 """The decisions of a `WorkerPool`: which job starts next, and at which member.
 
 There is no lock, clock or I/O here. Only the choice of a new session's member takes time that grows with the
-number of members, and nothing takes longer because many jobs wait.
+number of members, and nothing takes longer because many jobs wait for their first attempt.
 """
 
 from __future__ import annotations
@@ -35,6 +35,8 @@ class QueuedJob:
     """The place of a job in its pool."""
 
     affinity: Affinity | None
+    #: counts the submissions
+    number: int = field(default=0, init=False)
     #: the member that runs it
     member: RoleInstanceID | None = field(default=None, init=False)
 
@@ -58,23 +60,26 @@ class JobQueue(Generic[J]):
     def __init__(self, slots: int) -> None:
         self._slots = slots
         self._waiting = OrderedDict[J, None]()
+        #: the jobs that wait for another attempt, ahead of the others, by their numbers
+        self._requeued: dict[int, J] = {}
         self._members: dict[RoleInstanceID, _Member[J]] = {}
         #: by the number of running jobs: the open members with a free slot, the longest idle one first
         self._free: dict[int, OrderedDict[_Member[J], None]] = {}
         #: the members that may have both a parked job and a free slot
         self._may_unpark = OrderedDict[_Member[J], None]()
         self._open_members = 0
-        self._session_numbers = itertools.count(1)
+        self._numbers = itertools.count(1)  # of jobs and of sessions
 
     @property
     def stalled_jobs(self) -> int:
         """The number of waiting jobs if no member is open, and otherwise 0."""
-        return 0 if self._open_members else len(self._waiting)
+        return 0 if self._open_members else len(self._waiting) + len(self._requeued)
 
     def jobs(self) -> list[J]:
-        """Return all unfinished jobs."""
-        at_members = (job for member in self._members.values() for job in (*member.running, *member.parked))
-        return [*at_members, *self._waiting]
+        """Return all unfinished jobs, the running ones first."""
+        running = (job for member in self._members.values() for job in member.running)
+        parked = (job for member in self._members.values() for job in member.parked)
+        return [*running, *parked, *self._requeued.values(), *self._waiting]
 
     # members
 
@@ -116,6 +121,7 @@ class JobQueue(Generic[J]):
 
     def add(self, job: J) -> None:
         """Append a new job. Its session must not be broken."""
+        job.number = next(self._numbers)
         self._waiting[job] = None
         if job.affinity is not None:
             job.affinity.jobs[job] = None
@@ -127,8 +133,8 @@ class JobQueue(Generic[J]):
             if member.parked and self._has_free_slot(member):
                 job, _ = member.parked.popitem(last=False)
                 return self._start(job, member)
-        while self._waiting and self._free:
-            job, _ = self._waiting.popitem(last=False)
+        while self._free and (self._requeued or self._waiting):
+            job = self._pop_first()
             if job.affinity is None:
                 return self._start(job, next(iter(self._free[min(self._free)])))
             member = self._member_of(job.affinity)
@@ -137,11 +143,16 @@ class JobQueue(Generic[J]):
             member.parked[job] = None
         return None
 
+    def _pop_first(self) -> J:
+        if self._requeued:
+            return self._requeued.pop(min(self._requeued))
+        job, _ = self._waiting.popitem(last=False)
+        return job
+
     def requeue(self, job: J) -> None:
         """Move a running job to the head of the queue."""
         self._release_slot(job)
-        self._waiting[job] = None
-        self._waiting.move_to_end(job, last=False)
+        self._requeued[job.number] = job
 
     def remove(self, job: J) -> None:
         """Remove a job that is waiting or running."""
@@ -150,6 +161,8 @@ class JobQueue(Generic[J]):
             self._release_slot(job)
         elif job in self._waiting:
             del self._waiting[job]
+        elif job.number in self._requeued:
+            del self._requeued[job.number]
         else:
             assert affinity is not None
             del self._member_of(affinity).parked[job]
@@ -170,7 +183,7 @@ class JobQueue(Generic[J]):
                 key=lambda member: (len(member.affinities), len(member.running), member.last_session),
             )
             chosen.affinities[affinity] = None
-            chosen.last_session = next(self._session_numbers)
+            chosen.last_session = next(self._numbers)
             affinity.member = chosen.id
         return self._members[affinity.member]
 

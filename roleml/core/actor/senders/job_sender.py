@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import contextvars
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Reversible
 from dataclasses import dataclass, field
 from functools import partial
 
 from roleml.core.actor.senders.base import Send, Sender
 from roleml.core.actor.senders.job_future import JobFuture
 from roleml.core.actor.senders.job_queue import Affinity, JobQueue, QueuedJob
-from roleml.core.actor.senders.outlet import Outcome, Outlet, TaskFailure
+from roleml.core.actor.senders.outlet import Outcome, Outlet, TaskFailure, is_answer
 from roleml.core.context import RoleInstanceID
+from roleml.core.executions import executions_here
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message
 from roleml.messaging.cancellation import Cancellation, current_cancellation
@@ -33,8 +34,9 @@ STALL_WARNING_S = 3.0
 class SessionState(Affinity):
     """A session, with the process that has its state."""
 
-    #: the id of the process that has answered first; empty before that, or if the member does not tell
+    #: the id of the process that has answered first, and the mark of its role; a member need not tell them
     process: str = ""
+    role_mark: int = 0
     #: the one error of all its jobs after the loss of its member
     loss: TaskFailure | None = None
 
@@ -69,11 +71,8 @@ class _SubmittedJobs:
     futures: dict[JobFuture, None] = field(default_factory=dict)
 
     def __call__(self) -> None:
-        shared_pool().submit(self._cancel)  # the thread that cancels must not run the futures' callbacks
-
-    def _cancel(self) -> None:
-        for future in reversed(list(self.futures)):  # the waiting ones first, or they would start
-            future.cancel()
+        """Cancel the jobs in another thread, which may run the futures' callbacks."""
+        shared_pool().submit(partial(_cancel_all, list(self.futures)))
 
 
 class JobSender(Sender):
@@ -84,7 +83,8 @@ class JobSender(Sender):
         self._attempts = attempts
         self._queue = JobQueue[_Job](slots)
         self._by_submitter: dict[Cancellation, _SubmittedJobs] = {}
-        self._is_closed = False
+        #: While its role stops, the pool only takes the jobs of handlers. Once closed, it takes none.
+        self._is_stopping = self._is_closed = False
         #: the time for which jobs have waited without an online member
         self._stall: Deadline | None = None
 
@@ -99,11 +99,16 @@ class JobSender(Sender):
         future = JobFuture(self)
         job = _Job(session, channel, message, future, context, submitter)
         with self._lock:
-            is_accepted = not self._is_closed and not (session is not None and session.is_broken)
+            is_open = not self._is_closed and (not self._is_stopping or executions_here())
+            is_accepted = is_open and not (session is not None and session.is_broken)
             if is_accepted:
                 self._add(job)
         if is_accepted:
-            self._send_one()
+            try:
+                self._send_one()
+            except KeyboardInterrupt:  # the caller gets no future
+                future.cancel()
+                raise
         elif session is not None and session.is_broken:
             self._fail_in_session([job])
         else:
@@ -152,7 +157,8 @@ class JobSender(Sender):
     # attempts
 
     def _next_send(self) -> Send | None:
-        job = self._queue.start_next()
+        while (job := self._queue.start_next()) is not None and job.future.cancelled():
+            self._remove(job)
         self._track_stall()
         if job is None:
             return None
@@ -162,7 +168,13 @@ class JobSender(Sender):
 
     def _send(self, job: _Job, attempt: _Attempt) -> None:
         restarts = Restarts.IGNORE if job.affinity is None else Restarts.IDENTIFY
-        (task,) = self.outlet.post([attempt.member], job.channel, job.message, restarts)
+        try:
+            (task,) = self.outlet.post([attempt.member], job.channel, job.message, restarts)
+        except KeyboardInterrupt:
+            with self._lock:
+                if job.attempt is attempt:
+                    self._retry(job, attempt.member, counts=False)
+            raise
         attempt.task = task
         if job.attempt is attempt:  # read after the change: whoever ends the attempt later sees the task
             self._when_ended(task, partial(self._handle_ended_task, job, attempt, task))
@@ -182,7 +194,7 @@ class JobSender(Sender):
             if job.attempt is not attempt:
                 return
             has_ended = outcome is Outcome.ABANDONED or (
-                outcome is Outcome.ANSWERED and not self._is_from_other_process(job, task)
+                outcome is Outcome.ANSWERED and not self._is_from_other_instance(job, task)
             )
             if has_ended:
                 self._remove(job)
@@ -191,20 +203,21 @@ class JobSender(Sender):
             else:
                 self._pause(attempt.member)
                 if job.attempt is attempt:  # otherwise, it has failed with its session
-                    self._retry(job, attempt.member, counts=outcome is Outcome.LOST)
+                    self._retry(job, attempt.member, counts=outcome is Outcome.LOST, cause=task.error)
         if outcome is Outcome.ABANDONED:
             job.future.cancel()
         elif has_ended:
             self._complete(job.future, task)
 
     @staticmethod
-    def _is_from_other_process(job: _Job, task: Pending) -> bool:
-        """Return True if a session's job was answered by another process than its earlier jobs."""
+    def _is_from_other_instance(job: _Job, task: Pending) -> bool:
+        """Return True if another process or role object has answered a session's earlier jobs."""
         if job.affinity is None or not task.process:
             return False
         session = _session_of(job)
         session.process = session.process or task.process
-        return session.process != task.process
+        session.role_mark = session.role_mark or task.role_mark
+        return session.process != task.process or task.role_mark not in (0, session.role_mark)
 
     def _complete(self, future: JobFuture, task: Pending) -> None:
         if task.error is None:
@@ -217,7 +230,9 @@ class JobSender(Sender):
                 return
         future.fail(self.outlet.failure_of(task))
 
-    def _retry(self, job: _Job, member: RoleInstanceID, *, counts: bool) -> None:
+    def _retry(
+        self, job: _Job, member: RoleInstanceID, *, counts: bool, cause: BaseException | None = None
+    ) -> None:
         """Requeue a running job, or let it fail if this loss `counts` as its last attempt."""
         if counts:
             job.losses += (member,)
@@ -226,14 +241,16 @@ class JobSender(Sender):
             self._queue.requeue(job)
         else:
             self._remove(job)
-            shared_pool().submit(partial(self._give_up, job))
+            shared_pool().submit(partial(self._give_up, job, cause))
 
-    def _give_up(self, job: _Job) -> None:
+    def _give_up(self, job: _Job, cause: BaseException | None) -> None:
         text = (
             f"{self.title} has given up a job of {job.channel!r} after {counted(self._attempts, 'attempt')}, "
             f"since it has lost {', '.join(map(str, job.losses))}. The job may crash its member; if it does "
             "not, raise 'attempts'"
         )
+        if cause is not None:
+            text += f". The last error was: {cause}"
         job.future.fail(self.outlet.loss(job.losses[-1], job.channel, text))
 
     # members
@@ -242,13 +259,22 @@ class JobSender(Sender):
         self._queue.open(member)
 
     def _suspend(self, member: RoleInstanceID) -> None:
+        for job in self._queue.running_at(member):
+            self._take_waiting_answer(job)
         self._break_sessions(self._queue.suspend(member))
+
+    def _take_waiting_answer(self, job: _Job) -> None:
+        """Complete a running job if its answer has arrived, since the news of a stop may overtake that."""
+        task = None if job.attempt is None else job.attempt.task
+        if task is not None and is_answer(task) and not self._is_from_other_instance(job, task):
+            self._remove(job)
+            shared_pool().submit(partial(self._complete, job.future, task))
 
     def _drop(self, member: RoleInstanceID, *, has_crashed: bool) -> None:
         self._suspend(member)
         jobs = self._queue.running_at(member)
         self._cancel_in_background(jobs)
-        for job in reversed(jobs):
+        for job in jobs:
             self._retry(job, member, counts=has_crashed)
         self._queue.forget(member)
 
@@ -311,19 +337,22 @@ class JobSender(Sender):
     # the end of the role
 
     def stop_waits(self) -> None:
-        self.close()
+        with self._lock:
+            self._is_stopping = True
+            jobs = self._queue.jobs()
+        _cancel_all([job.future for job in jobs if not job.context.copy().run(executions_here)])
 
     def close(self) -> None:
         with self._lock:
             self._is_closed = True
             self._pauses.clear()
             jobs = self._queue.jobs()
-            attempts = [job.attempt for job in jobs if job.attempt is not None]
-            for job in jobs:
-                self._remove(job)
-        self._cancel_tasks(attempts)
-        for job in jobs:
-            job.future.cancel()
+        _cancel_all([job.future for job in jobs])
+
+
+def _cancel_all(futures: Reversible[JobFuture]) -> None:
+    for future in reversed(futures):  # the waiting ones first, or they would start
+        future.cancel()
 
 
 def _session_of(job: _Job) -> SessionState:

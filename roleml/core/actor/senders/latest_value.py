@@ -85,8 +85,12 @@ class ValueSender(Sender):
         return partial(contextvars.Context().run, self._send, self._latest, deliveries)
 
     def _send(self, message: Message, deliveries: dict[RoleInstanceID, _Delivery]) -> None:
-        with self.outlet.ctx.activate():
-            tasks = self.outlet.post(list(deliveries), self._channel, message, Restarts.IGNORE)
+        try:
+            with self.outlet.ctx.activate():
+                tasks = self.outlet.post(list(deliveries), self._channel, message, Restarts.IGNORE)
+        except KeyboardInterrupt:
+            self._repeat(deliveries)
+            raise
         for (member, delivery), task in zip(deliveries.items(), tasks, strict=True):
             delivery.task = task
             if self._deliveries.get(member) is delivery:  # read after the change: a later `_drop` sees it
@@ -94,12 +98,24 @@ class ValueSender(Sender):
             else:
                 self.outlet.cancel(task)
 
+    def _repeat(self, deliveries: dict[RoleInstanceID, _Delivery]) -> None:
+        """Give up deliveries that may not have left, so that their members are due again."""
+        with self._lock:
+            for member, delivery in deliveries.items():
+                if self._deliveries.get(member) is delivery:
+                    del self._deliveries[member]
+                    self._behind.discard(member)
+                    self._open(member)
+
     def _handle_ended_task(self, member: RoleInstanceID, delivery: _Delivery, task: Pending) -> None:
         if self._deliveries.get(member) is not delivery:
             return
         outcome = self.outlet.outcome_of(task)
         if outcome is Outcome.ANSWERED and task.error is not None:
             self._report_failure(member, task.error)
+        elif outcome is Outcome.LOST and not self.outlet.is_down(member):
+            with self.outlet.ctx.activate():
+                logger.warning("%s will send its value to %s again: %s", self.title, member, task.error)
         with self._changed:
             if self._deliveries.get(member) is not delivery:
                 return

@@ -11,7 +11,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message, as_message
 from roleml.messaging.envelope import NOT_STARTED, STOPPING, Kind, remark_of
-from roleml.messaging.exceptions import CodecError, InvocationFailedError, MessagingError, MsgConnectionError
+from roleml.messaging.exceptions import CodecError, InvocationFailedError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox, roles_in_service
 from roleml.messaging.requests import Pending, Restarts
 from roleml.messaging.transport import Absence
@@ -80,10 +80,27 @@ class Outlet:
     def post(
         self, members: list[RoleInstanceID], channel: str, message: Message, restarts: Restarts
     ) -> list[Pending]:
-        """Call a task of each member, with one upload. The requests deliver all errors."""
+        """Call a task of each member, with one upload. The requests deliver all errors.
+
+        A member in this actor gets a copy, since the message may be sent again.
+        """
+        me = self.source.actor_name
+        if all(member.actor_name != me for member in members):
+            return self._post(members, channel, message, restarts)
+        remote = [member for member in members if member.actor_name != me]
+        tasks = dict(zip(remote, self._post(remote, channel, message, restarts), strict=True))
+        return [
+            tasks.get(member) or self._post([member], channel, message, restarts)[0] for member in members
+        ]
+
+    def _post(
+        self, members: list[RoleInstanceID], channel: str, message: Message, restarts: Restarts
+    ) -> list[Pending]:
         try:
+            if members and members[0].actor_name == self.source.actor_name:
+                message = self._mailbox.copy_of(message)
             return self._mailbox.post(Kind.TASK, self.source, members, channel, message, restarts=restarts)
-        except MessagingError as error:
+        except Exception as error:  # noqa: BLE001  # the thread that sends has nobody to tell
             failed = [self._failed(member, channel, error) for member in members]
             for task in failed:
                 task.forsaken = self._mailbox.is_released(self.source.instance_name)
@@ -97,6 +114,9 @@ class Outlet:
         if not self._mailbox.is_killed:
             self._mailbox.cancel(task)
 
+    def is_down(self, member: RoleInstanceID) -> bool:
+        return self._mailbox.is_down(member.actor_name)
+
     def probe(self, member: RoleInstanceID) -> Pending:
         """Ask whether a member is in service. `confirms` reads the answer."""
         return self._mailbox.probe(member.actor_name, [member.instance_name])
@@ -104,7 +124,7 @@ class Outlet:
     def outcome_of(self, task: Pending) -> Outcome:
         """Classify a task that is done. This may ask its member, and wait for the answer."""
         error = task.error
-        if error is None:
+        if error is None or is_answer(task):
             return Outcome.ANSWERED
         if task.forsaken:
             return Outcome.ABANDONED
@@ -115,9 +135,9 @@ class Outlet:
             has_left = not remark  # otherwise, the broker has returned the task
             is_clean_stop = has_left and not self._mailbox.has_crashed(task.target[0])
             return Outcome.DECLINED if is_clean_stop else Outcome.LOST
-        if isinstance(error, InvocationFailedError) and not error.remote_type:  # no handler has raised it
+        if _is_failure_of_transport(error):
             return Outcome.LOST
-        if task.accepted or self._is_in_service(RoleInstanceID(*task.target)):
+        if self._is_in_service(RoleInstanceID(*task.target)):
             return Outcome.ANSWERED
         return Outcome.DECLINED  # its role was removed from an actor that still runs
 
@@ -137,6 +157,21 @@ class Outlet:
         task = Pending("", Kind.TASK, self.source, member, channel)
         task.fail(error)
         return task
+
+
+def is_answer(task: Pending) -> bool:
+    """Return True if a task has ended with its handler's value or error."""
+    if not task.done:
+        return False
+    error = task.error
+    if error is None:
+        return True
+    is_lost = isinstance(error, MsgConnectionError) or _is_failure_of_transport(error)
+    return task.accepted and not (is_lost or task.forsaken or remark_of(error) in (NOT_STARTED, STOPPING))
+
+
+def _is_failure_of_transport(error: BaseException) -> bool:
+    return isinstance(error, InvocationFailedError) and not error.remote_type
 
 
 def confirms(probe: Pending, member: RoleInstanceID) -> bool:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-import threading
+import _thread
+import queue
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from numbers import Integral
 from types import TracebackType
 from typing import Any
@@ -18,6 +20,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, Message, Payloads
 from roleml.shared.executors import waiting
+from roleml.shared.waiting import take
 
 #: For each slot of the relationship, `map` has at most this many unfinished jobs.
 UNFINISHED_PER_SLOT = 2
@@ -157,12 +160,13 @@ class _Window:
         #: the error that has ended the input; the results before it come first
         self.error: Exception | None = None
         self._unfinished = 0
-        #: released once for each job that has finished
-        self._finished = threading.Semaphore(0)
+        #: has an item for each job that has finished
+        self._finished: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     def fill(self, slots: int) -> None:
         """Submit further jobs, as far as the limits for this number of slots allow."""
-        while self._finished.acquire(blocking=False):
+        while not self._finished.empty():
+            self._finished.get()
             self._unfinished -= 1
         while self._jobs is not None:
             if (
@@ -183,19 +187,30 @@ class _Window:
         self.futures.append(future)
         self._unfinished += 1
         finished = self._finished
-        future.when_done(lambda _: finished.release())
+        future.when_done(lambda _: finished.put(None))
 
     def await_any_job(self) -> None:
         self._sender.require_own_process()
         with waiting():
-            self._finished.acquire()
+            take(self._finished)
         self._unfinished -= 1
 
     def cancel(self) -> None:
-        """Cancel the remaining jobs, the waiting ones first. Their failures no longer matter."""
-        for future in reversed(self.futures):
-            future.cancel()
+        """Cancel the remaining jobs. Their failures no longer matter.
+
+        The garbage collector may call this in a thread that holds any lock, so a bare thread does the rest.
+        """
+        cancelled = [future for future in self.futures if future.cancel_without_withdrawal()]
+        for future in self.futures:
             future.mark_as_read()
+        if cancelled:
+            with suppress(RuntimeError):  # the interpreter is ending
+                _thread.start_new_thread(_leave_pool, (cancelled,))
+
+
+def _leave_pool(futures: list[JobFuture]) -> None:
+    for future in futures:
+        future.leave_pool()
 
 
 def _submit(
