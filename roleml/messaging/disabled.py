@@ -56,6 +56,8 @@ class DisabledTransport(Transport):
     def stats(self) -> Stats:
         return super().stats()
 
+    def mark_killed(self) -> None: ...
+
     def stop(self) -> None: ...
 
 

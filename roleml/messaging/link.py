@@ -134,7 +134,6 @@ class Gateway:
                 self._carry_out(*self._socket.receive())
         self._on_lost()
         for transport in self._transports.values():
-            transport.mark_killed()
             transport.stop()
         self._news.put(None)
 
