@@ -102,6 +102,15 @@ def problems(survey: Survey) -> Iterator[Finding]:
                 f"deploy the role again with the Conductor, or add it to the configuration of {actor}; "
                 f"to delete the tasks, stop the actor, and run roleml broker forget --force {actor}",
             )
+    for actor, report in survey.reports.items():
+        for refused in report.get("refused_subscriptions", ()):
+            yield Finding(
+                "warning",
+                "roles",
+                f"{actor}/{refused['role']} cannot subscribe to {refused['channel']}, since "
+                f"{refused['source']} has no such event",
+                "restart the source with code that has this event, or correct the name in the @EventHandler",
+            )
     for each in running_handlers(survey):
         if each.is_slow:
             yield Finding(

@@ -10,7 +10,7 @@ from roleml.messaging.envelope import Kind
 from roleml.messaging.rabbitmq import inquiries, topology
 from tests.actors import DEADLINE_S, Gate, at, in_thread, wait_until
 from tests.broker.client import channel_to
-from tests.core.actor.test_other_code import OtherCodeContract, logged
+from tests.core.actor.test_other_code import Client, OtherCodeContract, logged
 
 SCORER = at("edge/scorer")
 
@@ -162,3 +162,24 @@ def test_a_returned_task_fails_if_its_actor_leaves_before_it_has_explained_that(
     error = calling.exception(DEADLINE_S)
     gate.open()
     assert "actor edge left before edge/scorer.score answered" in str(error)
+
+
+def test_the_timeout_of_a_task_says_what_is_known_of_it(actors, server):
+    def says(task, text):
+        return text in error_of(lambda: task.result(0))[1]
+
+    client, target = Client(), at("edge/client")
+    edge = actors.start("edge", {"client": client})
+    started = server.call_task(target, "train", {"number": 1})
+    wait_until(lambda: says(started, "it is still running"))
+    edge.stop(0)
+    client.gate.open()
+    wait_until(lambda: says(started, "its actor is offline, so it continues or runs again when edge is back"))
+    stored = server.call_task(target, "train", {"number": 2})
+    assert says(stored, "its actor is offline, so it is stored, and starts when edge is back")
+    edge = actors.start("edge")
+    wait_until(lambda: says(stored, "it is stored, and waits, since actor edge hosts no role 'client'"))
+    edge.add_role("client", Client())
+    edge.roles["client"].gate.open()
+    edge.start_role("client")
+    assert [task.result(DEADLINE_S) for task in (started, stored)] == [1, 2]

@@ -18,10 +18,11 @@ import roleml.essentials as rml
 from roleml.cli.main import main
 from roleml.cli.observer import Observer, observing
 from roleml.library.recorder.entries import read_record
-from tests.actors import Actors, Probe, at, wait_until
+from tests.actors import Actors, Emitter, Probe, at, wait_until
 from tests.broker.console import quoted
 from tests.broker.fixtures import vhost_on
 from tests.broker.node import Node
+from tests.core.actor.test_other_code import Monitor
 from tests.programs import ROOT, Program
 
 pytestmark = pytest.mark.broker
@@ -537,3 +538,20 @@ def test_logs_end_after_a_given_time(
 ) -> None:
     assert main(["logs", "--broker", url, *management, "--for", "0.1"]) == 0
     assert capsys.readouterr().out == ""
+
+
+def test_a_subscription_is_a_problem_until_its_source_has_the_event(actors, url, management, capsys):
+    def status():
+        code = main(["status", "--broker", url, *management, "--strict"])
+        return code, " ".join(capsys.readouterr().out.split())
+
+    source = actors.start("S", {"source": rml.Role()})
+    actors.start("M", {"monitor": Monitor()}, relationships={"source": ["S/source"]})
+    wait_until(
+        lambda: "! M/monitor cannot subscribe to news, since S/source has no such event" in status()[1]
+    )
+    code, text = status()
+    assert (code, "2 of 2 actors online" in text) == (1, True)
+    source.stop()
+    actors.start("S", {"source": Emitter()})
+    wait_until(lambda: status()[0] == 0)

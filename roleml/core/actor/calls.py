@@ -93,7 +93,7 @@ class Invocation(TaskInvocation):
         if not self._pending.wait(timeout):
             raise TaskResultTimeoutError(
                 f"no result of {self._pending} within {timeout} s; "
-                "it is still running, and result() can be called again"
+                f"{self._mailbox.describe_task(self._pending)}, and result() can be called again"
             )
         self._failures.unread.pop(self._pending, None)
 
