@@ -293,3 +293,15 @@ def test_it_names_the_limit_that_is_reached(
         managed.delete_user("limited")
     assert f"the broker's limit of {objects} is reached" in said
     assert f"raise max-{objects}" in said
+
+
+def test_a_connection_that_is_lost_during_the_tests_is_a_finding(
+    doctor: Doctor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lose(_: SyncConnection) -> None:
+        raise pika.exceptions.StreamLostError("EOF")
+
+    monkeypatch.setattr(SyncConnection, "channel", lose)
+    found = doctor()
+    assert bad(found) == [("error", "connection")]
+    assert "lost the connection to" in text_of(found, "connection")

@@ -194,7 +194,11 @@ class Session:
 
     def __enter__(self) -> Session:
         self._connection = connect(self._url, "tasks")
-        self.channel = self._connection.channel()
+        try:
+            self.channel = self._connection.channel()
+        except pika.exceptions.AMQPError as error:
+            self._connection.close()
+            raise MsgConnectionError(f"lost the connection to {self._url}: {error}") from error
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:

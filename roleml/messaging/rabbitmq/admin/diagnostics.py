@@ -85,11 +85,12 @@ def probe(url: BrokerURL, actor: str | None = None) -> Iterator[Finding]:
         try:
             yield from _version(connection, at_host)
             yield from _Examination(connection, url, actor).findings()
-        except pika.exceptions.ConnectionClosedByBroker as error:
-            limit = reached_limit(error)
-            if limit is None:
-                raise
-            yield Finding("error", "limits", f"{limit.reason}: {error.reply_text}", limit.remedy)
+        except pika.exceptions.AMQPError as error:
+            if limit := reached_limit(error):
+                yield Finding("error", "limits", f"{limit.reason}: {error}", limit.remedy)
+            else:
+                text = f"lost the connection to {at_host}: {error}"
+                yield Finding("error", "connection", text, "check the network and the broker's log")
         finally:
             connection.close()
         return

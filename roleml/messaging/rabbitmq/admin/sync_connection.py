@@ -97,7 +97,8 @@ class SyncConnection:
             try:
                 begin(done)
             except Exception as e:  # noqa: BLE001  # `ask` raises it
-                answer.set_exception(e)
+                if not answer.done():  # else the end of the connection or a channel has come first
+                    answer.set_exception(e)
 
         self._pika.ioloop.add_callback_threadsafe(start)
         if self.closed is not None:  # the thread may have ended before it could call `start`

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from types import SimpleNamespace
 
+import pika.exceptions
 import pytest
 
 from roleml.core.actor.actor import Actor
@@ -14,9 +15,12 @@ from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
 from roleml.messaging.envelope import Kind
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.admin import cleanup
 from roleml.messaging.rabbitmq.admin.cleanup import count_messages, count_tasks, give_up_tasks
+from roleml.messaging.rabbitmq.admin.shelf import Shelf
+from roleml.messaging.rabbitmq.admin.sync_connection import SyncConnection, connect
 from roleml.messaging.rabbitmq.chunks import WHOLE_BYTES
 from roleml.messaging.rabbitmq.url import BrokerURL
 from tests.actors import DEADLINE_S, at, in_thread, wait_until
@@ -86,3 +90,29 @@ def test_tasks_of_a_connected_actor_are_kept(
         assert not give_up_tasks(BrokerURL.parse(double_url), ROLES, "it is over")
         actor.start()
         assert call(caller, 3) == 3
+
+
+def test_a_connection_that_is_lost_as_a_session_begins_is_an_outage(double_url, monkeypatch):
+    connections = []
+
+    def lose(connection):
+        connections.append(connection)
+        raise pika.exceptions.StreamLostError("EOF")
+
+    monkeypatch.setattr(SyncConnection, "channel", lose)
+    with pytest.raises(MsgConnectionError, match="lost the connection"):
+        Shelf(BrokerURL.parse(double_url, "hub"), "hub").put("queue", b"runs")
+    (connection,) = connections
+    assert connection.closed is not None
+
+
+def test_a_connection_outlasts_a_channel_that_ends_just_before_an_operation(double_url):
+    connection = connect(BrokerURL.parse(double_url, "hub"), "test")
+
+    def begin(_):
+        connection.fail(pika.exceptions.ChannelClosedByBroker(404, "no exchange"))
+        raise pika.exceptions.ChannelWrongStateError("the channel is closed")
+
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker):
+        connection.ask(begin)
+    in_thread(connection.close).result(DEADLINE_S)
