@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from roleml.cli.main import main
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from tests.actors import wait_until
 from tests.broker.fixtures import vhost_on
@@ -146,3 +147,18 @@ def test_a_broker_that_drops_topic_permissions_is_refused_and_left_unchanged(
         for user in names("users") - users:
             managed_node.delete_user(user)
         managed_node.delete_vhost("hosted")
+
+
+@pytest.mark.parametrize("error", [MsgConnectionError("no answer"), KeyboardInterrupt()])
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_a_failed_trial_of_topic_permissions_leaves_nothing_behind(api, monkeypatch, error, is_imported):
+    def post_and_fail(*path, body, post=api.post):
+        if is_imported:
+            post(*path, body=body)
+        raise error
+
+    monkeypatch.setattr(api, "post", post_and_fail)
+    with pytest.raises(type(error)) as raised:
+        api.keeps_topic_permissions("tried", "tried.hub")
+    assert raised.value is error
+    assert not [each for each in api.get("users") + api.get("vhosts") if each["name"].startswith("tried")]

@@ -133,14 +133,19 @@ class ManagementAPI:
                 {"user": name, "vhost": vhost, "exchange": "amq.topic", "write": "^$", "read": "^$"}
             ],
         }
-        self.post("definitions", body=definitions)
+        is_kept = False
         try:
+            self.post("definitions", body=definitions)  # even if it fails, it may have created something
             is_kept = self._has_topic_permissions(vhost, name)
         finally:
-            self.delete("users", name)
-        if is_new_vhost and not is_kept:
-            self.delete("vhosts", vhost)
+            self._delete_if_present("users", name)
+            if is_new_vhost and not is_kept:
+                self._delete_if_present("vhosts", vhost)
         return is_kept
+
+    def _delete_if_present(self, *path: str) -> None:
+        if self.has(*path):
+            self.delete(*path)
 
     def _has_topic_permissions(self, vhost: str, user: str) -> bool:
         path = ("topic-permissions", vhost, user)
