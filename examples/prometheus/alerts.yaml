@@ -23,7 +23,7 @@ groups:
           summary: "{{ with $labels.site }}The site {{ . }} is offline.{{ else }}Offline sites: {{ $value }}.{{ end }}"
           description: "'roleml devices --attention' lists the sites with problems."
 
-      # If your rounds can take an hour, raise the offset.
+      # If your rounds can take an hour, raise the offset. A run that logs no rounds or steps counts as stalled.
       - alert: RoleMLRunStalled
         expr: |
           roleml_hub_run_hanging == 1
@@ -34,7 +34,8 @@ groups:
           summary: Run {{ $labels.run }} of {{ $labels.owner }} makes no progress.
           description: "'roleml status' shows what the run is waiting for."
 
-      # The alert ends after an hour, or when the alert for the next failure replaces it.
+      # The alert ends after an hour, or when the alert for the next failure replaces it. A hub up to 1.3.0 does not tell
+      # when a run ended, so the run's time in the queue is taken off that hour.
       - alert: RoleMLRunFailed
         expr: time() - roleml_hub_last_failure_timestamp_seconds < 3600
         labels: {severity: warning}

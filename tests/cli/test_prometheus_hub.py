@@ -18,8 +18,10 @@ from roleml.cli.prometheus.hub_collector import HubCollector, visible_overview
 from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.hub.common.messages import HUB, Activity, DeviceView, Overview, RunView
 from roleml.hub.site_rules.settings import HubSettings
+from roleml.library.recorder.progress import Progress
 from roleml.shared.usage import CommandError
 from tests.actors import DEADLINE_S, wait_until
+from tests.broker.fixtures import vhost_on
 from tests.cli.test_prometheus import samples, value
 from tests.hub.at_hub import test_role
 from tests.hub.world import ADMIN, world_on, write
@@ -103,6 +105,14 @@ def test_an_open_run_has_its_rounds_and_scores():
     assert by_label(found, "roleml_hub_run_hanging", "run") == {"1": 0, "2": 1, "3": 0}
     assert by_label(found, "roleml_hub_run_score", "metric") == {"accuracy": 0.5, "loss": 2}
     assert value(found, "roleml_hub_run_score", run="1", owner="alice", name="a", metric="loss") == 2
+
+
+@pytest.mark.parametrize(("done", "total"), [(2.5, 10), (0.00001, 0.5), (3e10, 4e10)])
+def test_each_step_number_that_a_role_may_log_counts_as_progress(done, total):
+    position = Progress(0, done=done, total=total).position
+    found = exported(Overview("alice", [RunView(1, "alice", "a", "running", position=position)]))
+    assert by_label(found, "roleml_hub_run_rounds_done", "run") == {"1": done}
+    assert by_label(found, "roleml_hub_run_rounds_planned", "run") == {"1": total}
 
 
 def test_no_name_of_one_users_run_breaks_the_scrape_of_an_admin():
@@ -254,7 +264,8 @@ def world(broker_node, broker_vhost, tmp_path):
 @pytest.mark.extra
 def test_the_exporter_takes_each_login_that_status_takes(world):
     def exporter(*words, **variables):
-        program = Program(world.folder, "roleml", "prometheus", *words, "--port", "0", **variables)
+        options = ["--port", "0", "--timeout", "50"]
+        program = Program(world.folder, "roleml", "prometheus", *words, *options, **variables)
         return world.enter_context(program)
 
     file = invitation_of(world, ADMIN)
@@ -275,3 +286,16 @@ def test_the_exporter_takes_each_login_that_status_takes(world):
     assert "name the invitation of an admin" in of_hub.text
     early.terminate()
     assert early.end() == 143
+
+
+@pytest.mark.broker
+@pytest.mark.extra
+def test_the_exporter_ends_with_its_login_so_that_a_service_manager_restarts_it(broker_node, tmp_path):
+    with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, tmp_path, ["north"]) as world:
+        words = ["prometheus", invitation_of(world, "alice"), "--port", "0"]
+        exporter = world.enter_context(Program(tmp_path, "roleml", *words))
+        exporter.line_with("/metrics")
+        broker_node.delete_user(f"{vhost}.alice")
+        broker_node.add_user(f"{vhost}.alice", "a new password")
+        assert exporter.end() == 2
+        assert "the broker has ended the login of alice" in " ".join(exporter.text.split())

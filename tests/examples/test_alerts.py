@@ -193,9 +193,13 @@ def test_prometheus_follows_a_run_and_alerts_while_a_site_or_the_hub_is_dead(
         number = world.held(file)
         run = f'{{run="{number}", owner="alice"}}'
         world.until(lambda: prometheus.query(f"roleml_hub_run_rounds_done{run} == 2"))
-        scores = {labels["metric"]: score for labels, score in prometheus.query(f"roleml_hub_run_score{run}")}
-        assert scores
-        assert scores == world.client().view(number).metrics
+
+        def has_the_hubs_scores():  # a scrape that is late leaves a gap
+            found = prometheus.query(f"roleml_hub_run_score{run}")
+            scores = {labels["metric"]: score for labels, score in found}
+            return scores and scores == world.client().view(number).metrics
+
+        world.until(has_the_hubs_scores)
         world.until(lambda: not prometheus.firing())
 
         world.end("south")

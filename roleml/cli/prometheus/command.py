@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from roleml.cli.command import at_least
 from roleml.cli.hub.user import connected
@@ -33,9 +33,17 @@ With an invitation in place of CONFIG or URL, serve the sites and runs of a hub,
 shows them to its holder."""
 
 EXIT_CODES = """\
-exit codes: 130 interrupted; 143 stopped by SIGTERM; 2 usage error, or the port is in use; 3 the broker cannot
-be reached, the actors ignore this login, or they are unknown: enable the management plugin, or name a
-configuration"""
+exit codes: 130 interrupted; 143 stopped by SIGTERM; 2 usage error, the port is in use, or the invitation has
+been revoked; 3 the broker cannot be reached, the actors ignore this login, or they are unknown: enable the
+management plugin, or name a configuration"""
+
+
+class _Source(NamedTuple):
+    """The origin of the metrics."""
+
+    collector: Collector
+    #: blocks for as long as the collector can work
+    wait: Callable[[], None]
 
 
 def register(commands: Any) -> None:
@@ -64,16 +72,16 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(f"this needs prometheus-client: {install_command('prometheus')}")
 
     try:
-        with _collecting(arguments) as collector:
-            _serve(collector, arguments)
+        with _collecting(arguments) as source:
+            _serve(source, arguments)
     except Interruption as interruption:
         return interruption.exit_code
     return 0
 
 
 @contextmanager
-def _collecting(arguments: argparse.Namespace) -> Iterator[Collector]:
-    """Yield the collector for the source that `status` would show. Raise errors now, not at a scrape."""
+def _collecting(arguments: argparse.Namespace) -> Iterator[_Source]:
+    """Yield the source that `status` would show. Raise errors now, not at a scrape."""
     from roleml.messaging.exceptions import MsgConnectionError
     from roleml.monitoring.logins import IgnoredLoginError
 
@@ -83,31 +91,31 @@ def _collecting(arguments: argparse.Namespace) -> Iterator[Collector]:
             yield stack.enter_context(_collecting_from_hub(invitation, arguments, may_be_offline=True))
             return
         try:
-            collector = stack.enter_context(_collecting_from_actors(arguments))
+            source = stack.enter_context(_collecting_from_actors(arguments))
         except (MsgConnectionError, CommandError) as error:  # a hub's users may not survey the broker
             if arguments.config is not None or isinstance(error, IgnoredLoginError):
                 raise
             try:
-                collector = stack.enter_context(_collecting_from_hub(arguments.broker, arguments))
+                source = stack.enter_context(_collecting_from_hub(arguments.broker, arguments))
             except (MsgConnectionError, CommandError):
                 raise error from None
-        yield collector
+        yield source
 
 
 @contextmanager
-def _collecting_from_actors(arguments: argparse.Namespace) -> Iterator[Collector]:
+def _collecting_from_actors(arguments: argparse.Namespace) -> Iterator[_Source]:
     from roleml.cli.prometheus.collector import ApplicationCollector
 
     with surveying(arguments) as surveyor:
         surveyor.look(arguments.timeout)
-        yield ApplicationCollector(surveyor, arguments.timeout)
+        yield _Source(ApplicationCollector(surveyor, arguments.timeout), Milestone().wait)
 
 
 @contextmanager
 def _collecting_from_hub(
     broker: str | None, arguments: argparse.Namespace, *, may_be_offline: bool = False
-) -> Iterator[Collector]:
-    """Yield a collector of the hub at `broker`, which is a URL or the path of an invitation."""
+) -> Iterator[_Source]:
+    """Yield the hub at `broker`, which is a URL or the path of an invitation."""
     from roleml.cli.prometheus.hub_collector import HubCollector, visible_overview
     from roleml.core.logs import configure_logging
     from roleml.hub.common.login import user_login
@@ -124,14 +132,15 @@ def _collecting_from_hub(
             if not may_be_offline:
                 raise
         certificates = partial(certificate_ends, BrokerURL.parse(url, name))
-        yield HubCollector(partial(visible_overview, client), certificates, arguments.timeout)
+        collector = HubCollector(partial(visible_overview, client), certificates, arguments.timeout)
+        yield _Source(collector, client.wait_while_logged_in)
 
 
-def _serve(collector: Collector, arguments: argparse.Namespace) -> None:
+def _serve(source: _Source, arguments: argparse.Namespace) -> None:
     from prometheus_client import CollectorRegistry, start_http_server
 
     registry = CollectorRegistry()
-    registry.register(collector)
+    registry.register(source.collector)
     try:
         server, thread = start_http_server(arguments.port, arguments.address, registry)
     except OSError as error:
@@ -139,7 +148,7 @@ def _serve(collector: Collector, arguments: argparse.Namespace) -> None:
         raise CommandError(f"cannot listen on {where}: {error.strerror}; choose another --port") from error
     try:
         print(f"http://{arguments.address}:{server.server_port}/metrics", flush=True)
-        Milestone().wait()
+        source.wait()
     finally:
         server.shutdown()
         server.server_close()

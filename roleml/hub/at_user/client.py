@@ -33,6 +33,7 @@ from roleml.messaging.progress import TransferProgress
 from roleml.shared.errors import RoleMLError
 from roleml.shared.units import ago
 from roleml.shared.usage import CommandError
+from roleml.shared.waiting import Milestone
 
 #: The interval of questions to a hub that is offline, or whose release sends no notices.
 POLL_S = 0.5
@@ -60,6 +61,7 @@ class HubClient(Role):
         #: False once the hub has turned out to have an earlier release
         self._gets_notices = True
         self._has_login = True
+        self._login_end = Milestone()
         #: the time for which the hub may stay silent, and the monotonic time of the first unanswered call
         self._patience_s = math.inf
         self._unanswered_since_s = math.inf
@@ -247,7 +249,13 @@ class HubClient(Role):
             if mailbox_of(actor).transport.login_refused_s > LONGEST_REFUSAL_S:
                 self._has_login = False
                 actor.stop(0)
+                self._login_end.reach()
                 return
+
+    def wait_while_logged_in(self) -> None:
+        """Wait until `stop_if_login_ends` has stopped this client for good, and then raise CommandError."""
+        self._login_end.wait()
+        raise self._ended_login_error()
 
     @contextmanager
     def _explain_stop(self) -> Iterator[None]:
@@ -262,11 +270,14 @@ class HubClient(Role):
                 ) from error
             if self._has_login:
                 raise
-            raise CommandError(
-                f"the broker has ended the login of {owner_of(self.profile.name)}: the hub's operator has "
-                "removed this user, or changed the password. Ask for a new invitation, unless the broker "
-                "is just being restored"
-            ) from error
+            raise self._ended_login_error() from error
+
+    def _ended_login_error(self) -> CommandError:
+        return CommandError(
+            f"the broker has ended the login of {owner_of(self.profile.name)}: the hub's operator has "
+            "removed this user, or changed the password. Ask for a new invitation, unless the broker "
+            "is just being restored"
+        )
 
     def _send_order(self, channel: str, **args: Any) -> int | None:
         """Call a task of the hub, and return the run's number. Return None if the hub is offline."""

@@ -171,7 +171,8 @@ def _progress_bar(run: RunView) -> str:
     done, planned = run.rounds
     if run.state not in OPEN or planned is None:
         return ""
-    return f'<div class="progress"><i style="width:{100 * done // max(1, planned)}%"></i></div>'
+    percent = 100 * done // planned if planned > 0 else 0
+    return f'<div class="progress"><i style="width:{percent:.0f}%"></i></div>'
 
 
 def _submission_time(run: RunView) -> str:
