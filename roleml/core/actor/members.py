@@ -26,7 +26,8 @@ from roleml.core.actor.auto_subscribe import AutoSubscription, auto_subscription
 from roleml.core.actor.event_dispatch import EventDispatch
 from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import Events
-from roleml.core.actor.senders.base import Sender, Senders
+from roleml.core.actor.senders.base import Sender
+from roleml.core.actor.senders.declaration import Senders
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandlerProperties

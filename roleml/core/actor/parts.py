@@ -26,7 +26,7 @@ from roleml.core.actor.members import Members
 from roleml.core.actor.missed_events import MissedEvents
 from roleml.core.actor.reports import REPORT, Inquiry, Reports
 from roleml.core.actor.runnables import Runnables
-from roleml.core.actor.senders.base import Senders
+from roleml.core.actor.senders.declaration import Senders
 from roleml.core.actor.senders.outlet import Outlet
 from roleml.core.actor.starting import Starting
 from roleml.core.actor.status import RoleStatusManager

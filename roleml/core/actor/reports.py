@@ -23,7 +23,7 @@ from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.handler_stats import BUCKETS_S, HandlerStats
 from roleml.core.actor.runnables import Runnables
-from roleml.core.actor.senders.base import Senders
+from roleml.core.actor.senders.declaration import Senders
 from roleml.core.actor.starting import Starting
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context

@@ -10,7 +10,7 @@ from typing import Any
 
 from roleml.core.actor.failures import Failures
 from roleml.core.actor.handler_stats import MOST_CHARACTERS, HandlerStats
-from roleml.core.actor.senders.base import Senders
+from roleml.core.actor.senders.declaration import Senders
 from roleml.core.context import Context
 from roleml.core.logs import runs_in_killed_actor
 from roleml.core.role.base import Role

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import product
 from typing import NamedTuple
 
-from roleml.core.actor.senders.base import declared_senders
+from roleml.core.actor.senders.declaration import declared_senders
 from roleml.core.actor.senders.latest_value import LatestValue
 from roleml.core.role.base import Role
 from roleml.core.role.naming import to_standardized_name

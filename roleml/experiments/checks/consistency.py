@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.conditions import parse_conditions
 from roleml.core.actor.native import NATIVE_ROLE_NAME, NativeRole
-from roleml.core.actor.senders.base import declared_senders
+from roleml.core.actor.senders.declaration import declared_senders
 from roleml.core.actor.senders.latest_value import LatestValue
 from roleml.core.builders.arguments import check_arguments
 from roleml.core.builders.components import refuse_container, unused_keys

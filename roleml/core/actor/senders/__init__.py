@@ -2,7 +2,7 @@
 
 Each role gets its own *sender* for each of them. `Members` tells a sender who is online.
 
-- `base.py` has what both share: the declaration, the order of sending, and members that refuse tasks.
+- `declaration.py` gives each role its senders, and `base.py` has what all senders share.
 - `outlet.py` connects a sender with its actor, and tells a lost task from a failed one.
 - `worker_pool.py` is the pool's public face. `job_queue.py` decides which job goes to which member,
   `job_sender.py` carries that out, and `job_future.py` has the outcome.

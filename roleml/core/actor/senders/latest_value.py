@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from roleml.core.actor.error_translation import at_caller
-from roleml.core.actor.senders.base import FIRST_PAUSE_S, Send, Sender, SenderDeclaration
+from roleml.core.actor.senders.base import FIRST_PAUSE_S, Send, Sender
+from roleml.core.actor.senders.declaration import SenderDeclaration
 from roleml.core.actor.senders.outlet import Outcome, Outlet, confirms
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.exceptions import HandlerError

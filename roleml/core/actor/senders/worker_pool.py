@@ -12,7 +12,7 @@ from numbers import Integral
 from types import TracebackType
 from typing import Any
 
-from roleml.core.actor.senders.base import SenderDeclaration
+from roleml.core.actor.senders.declaration import SenderDeclaration
 from roleml.core.actor.senders.job_future import JobFuture
 from roleml.core.actor.senders.job_sender import JobSender, SessionState
 from roleml.core.actor.senders.outlet import Outlet
