@@ -120,3 +120,8 @@ class SimulatedBoss(Boss, rml.Runnable):
         require(set(versions) == {STEPS - 1}, f"the workers of {self.id} end with the versions {versions}")
         require(self.policy.flush(60), f"{self.id} cannot flush")
         print(f"history {self.seed} has passed, with {lost_sessions} lost sessions", flush=True)  # noqa: T201
+
+
+class LonelyBoss(Boss, rml.Runnable):
+    def run(self):
+        self.workers.submit("count").result()

@@ -86,6 +86,14 @@ def test_the_same_seed_gives_the_same_history(tmp_path):
     assert first == calls("second")
 
 
+def test_a_deadlock_names_the_jobs_without_a_member(tmp_path):
+    lab = {"name": "lab", "roles": {"boss": f"{WORKLOAD}.LonelyBoss"}}
+    (tmp_path / "app.json").write_text(json.dumps({"profiles": [lab]}))
+    code, output = run_program(tmp_path, "roleml", "simulate", "app.json", "--clock", "virtual")
+    assert code == 1
+    assert "lab/boss.run() waits for its members: 1 job cannot start, since the relationship" in output
+
+
 # RabbitMQ
 
 STEP_S = 0.15

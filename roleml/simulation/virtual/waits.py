@@ -118,14 +118,16 @@ def _describe_awaited(stack: _Stack, hosts: Hosts | None) -> str:
 
 
 def _pending_call_targets(role: Role | None, hosts: Hosts | None) -> list[str]:
-    """Return the targets of the calls that a role has made, and that have no reply yet."""
+    """Return the targets of a role's calls that have no reply yet, or else the reasons of its stalls."""
     if role is None or hosts is None:
         return []
     process = hosts.here.processes.get(role.id.actor_name)
     if process is None:
         return []
-    pending = process.report().get("waiting_for", ())
-    return sorted(each["target"] for each in pending if each["role"] == role.name)
+    report = process.report()
+    targets = sorted(each["target"] for each in report.get("waiting_for", ()) if each["role"] == role.name)
+    stalls = [each for each in report.get("waits", ()) if each["role"] == role.name and each["lacks_quorum"]]
+    return targets or [f"its members: {each['reason']}" for each in stalls]
 
 
 def _describe_absent_actors(hosts: Hosts | None) -> Iterator[str]:

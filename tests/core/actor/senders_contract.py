@@ -152,7 +152,8 @@ class PoolContract:
         assert result(first) == ("slow", 0)
 
     @pytest.mark.parametrize("end", ["kill", "leave"])
-    def test_the_job_of_a_lost_member_goes_to_the_head_of_the_queue(self, actors, end):
+    def test_the_job_of_a_lost_member_goes_to_the_head_of_the_queue(self, actors, end, caplog):
+        caplog.set_level(logging.INFO, "roleml.managers.task")
         first = start_worker(actors, "a")
         role = boss(actors, "a", "b")
         futures = [role.workers.submit("hold", {"n": n}) for n in range(3)]
@@ -166,6 +167,8 @@ class PoolContract:
         second = start_worker(actors, "b", holds=False)
         assert list(map(result, futures)) == [("b", n) for n in range(3)]
         assert [second.next_start()[1] for _ in range(3)] == [0, 1, 2]
+        repetition = "lab/boss.workers repeats a job of 'hold', since a/worker has not finished it"
+        wait_until(lambda: repetition in caplog.messages)
 
     def test_a_member_that_returns_gets_new_jobs_without_a_warning(self, actors, caplog):
         first = start_worker(actors, "a")

@@ -237,6 +237,8 @@ class JobSender(Sender):
         if counts:
             job.losses += (member,)
         if len(job.losses) < self._attempts:
+            text = f"{self.title} repeats a job of {job.channel!r}, since {member} has not finished it"
+            shared_pool().submit(partial(self._log, logging.INFO, text))
             job.attempt = None
             self._queue.requeue(job)
         else:
@@ -318,8 +320,11 @@ class JobSender(Sender):
     def _warn_of_stall(self, stall: Deadline) -> None:
         described = self.describe_stall()
         if described is not None and self._stall is stall:
-            with self.outlet.ctx.activate():
-                logger.warning("%s: %s", self.title, described[0])
+            self._log(logging.WARNING, f"{self.title}: {described[0]}")
+
+    def _log(self, level: int, text: str) -> None:
+        with self.outlet.ctx.activate():
+            logger.log(level, "%s", text)
 
     def describe_stall(self) -> tuple[str, float] | None:
         stall, jobs = self._stall, self._queue.stalled_jobs
@@ -340,14 +345,19 @@ class JobSender(Sender):
         with self._lock:
             self._is_stopping = True
             jobs = self._queue.jobs()
-        _cancel_all([job.future for job in jobs if not job.context.copy().run(executions_here)])
+        self._cancel_at_stop([job for job in jobs if not job.context.copy().run(executions_here)])
 
     def close(self) -> None:
         with self._lock:
             self._is_closed = True
             self._pauses.clear()
             jobs = self._queue.jobs()
-        _cancel_all([job.future for job in jobs])
+        self._cancel_at_stop(jobs)
+
+    def _cancel_at_stop(self, jobs: Collection[_Job]) -> None:
+        if jobs:
+            self._log(logging.INFO, f"{self.title} cancels {counted(len(jobs), 'job')}, since its role stops")
+            _cancel_all([job.future for job in jobs])
 
 
 def _cancel_all(futures: Reversible[JobFuture]) -> None:
