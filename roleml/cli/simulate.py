@@ -29,7 +29,8 @@ Run a complete application on this machine: start all actors of a run configurat
 carry out the commands. All actors share one process, so breakpoints work. With --processes, each actor has
 its own process, and they need a RabbitMQ broker. CONFIG can also be a list of actors with their roles, as for
 'roleml batch'; it runs until run() of all Runnable roles has returned. Each run is recorded, by default in
-a new folder in runs/. After Ctrl-C or SIGTERM, an actor that does not stop within 12 s ends the command."""
+a new folder in runs/. After Ctrl-C or SIGTERM, an actor that does not stop within 12 s ends the command;
+workers get 30 s."""
 
 EXIT_CODES = """\
 exit codes: 0 success; 1 a command, a role or an actor failed; 2 usage or configuration error; 3 the broker

@@ -105,7 +105,7 @@ def run_gracefully(
     actor was stopped. Return the exit code of the role or signal that ended the actor, or None. Errors from
     making and running the actor are raised, and OSError if it could not write an element at its end.
     """
-    from roleml.core.actor.actor import require_written, unwritten
+    from roleml.core.actor.actor import require_written, save_remaining_elements, unwritten
 
     with signals or StopSignals() as signals:
         actor: BaseActor | None = None
@@ -122,9 +122,11 @@ def run_gracefully(
             raise
         finally:
             signals.hold()
-            if actor is not None and not actor.stop(stop_timeout_s):
-                # some of its threads are still running
-                ending.exit_code = FAILED if unwritten(actor) else signals.exit_code or code
+            if actor is not None:
+                with stop_limit.saving_at_limit(functools.partial(save_remaining_elements, actor)):
+                    is_in_time = actor.stop(stop_timeout_s)
+                if not is_in_time:  # some of its threads are still running
+                    ending.exit_code = FAILED if unwritten(actor) else signals.exit_code or code
         require_written(() if actor is None else unwritten(actor))
         chosen = None if actor is None else actor.exit_code
         return signals.exit_code if chosen is None else chosen

@@ -1,7 +1,8 @@
 """The end of a command whose stop takes too long.
 
 A stop can abandon handlers, but not the user's code in the main thread: a constructor during the start, a
-role's `stop()`, a destructor, or Python's own wait for threads. So another thread ends the process.
+role's `stop()`, a destructor, or Python's own wait for threads. So another thread saves the results,
+and ends the process.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from types import FrameType
+from typing import NoReturn
 
 from roleml.shared.forks import is_handled_by_roleml, reset_in_forks
 from roleml.shared.tracebacks import own_frames_of
@@ -63,6 +66,9 @@ class StopLimit:
         self._is_watching = False
         self._used_s = 0.0
         self._pauses: list[None] = []
+        self._save: Callable[[], object] | None = None
+        #: held from the limit on, so that no other thread begins to write a result
+        self._leaving = threading.RLock()
 
     @property
     def is_paused(self) -> bool:
@@ -72,11 +78,25 @@ class StopLimit:
     def paused(self) -> Iterator[None]:
         """Do not count the time of a block that writes results, or that has a time limit of its own."""
         pauses = self._pauses
-        pauses.append(None)
+        with self._leaving:
+            pauses.append(None)
         try:
             yield
         finally:
             pauses.pop()
+
+    def forget_pauses(self) -> None:
+        """End all pauses, since a thread that may be in one will never continue."""
+        self._pauses = []
+
+    @contextmanager
+    def saving_at_limit(self, save: Callable[[], object]) -> Iterator[None]:
+        """If the time runs out within the block, call `save` in another thread before the process ends."""
+        before, self._save = self._save, save
+        try:
+            yield
+        finally:
+            self._save = before
 
     def renew(self) -> None:
         """Count from zero again, since a stop with many steps has finished one."""
@@ -100,14 +120,28 @@ class StopLimit:
                 # a debugger or the user's code may handle a signal without stopping
                 if number in (signal.SIGINT, signal.SIGTERM) and is_handled_by_roleml(number):
                     self._signal = self._signal or number
-        while self._used_s < limit_s:
+        while True:
             slept_s = sleep_until_next_look(time.sleep, time.monotonic)
-            if not self.is_paused:
+            with self._leaving:
+                if self.is_paused or (self._signal == signal.SIGINT and _is_at_breakpoint()):
+                    continue
                 self._used_s += slept_s
+                if self._used_s >= limit_s:
+                    self._leave(self._signal, limit_s)
+
+    def _leave(self, number: int, limit_s: float) -> NoReturn:
+        """Say where the main thread is, save what can be saved, and end the process."""
         try:
-            os.write(2, _describe_late_stop(self._signal, limit_s).encode(errors="replace"))
-        finally:  # nobody may be left to read it
-            os._exit(128 + self._signal)
+            save = self._save
+            action = "leaving at once" if save is None else "saving the elements, and leaving at once"
+            text = f"still running {limit_s:g} s after {signal.Signals(number).name}: {action}"
+            lines = [text, *own_frames_of(reversed(_stack_of_main_thread()))]
+            with suppress(OSError):  # nobody is left to read it
+                os.write(2, ("\n  ".join(lines) + "\n").encode(errors="replace"))
+            if save is not None:
+                save()
+        finally:
+            os._exit(128 + number)
 
 
 def start_unlisted_thread(function: Callable[..., object], *arguments: object) -> None:
@@ -125,11 +159,18 @@ def sleep_until_next_look(sleep: Callable[[float], object], clock: Callable[[], 
     return min(clock() - before_s, LONGEST_LOOK_S)
 
 
-def _describe_late_stop(number: int, limit_s: float) -> str:
-    text = f"still running {limit_s:g} s after {signal.Signals(number).name}: leaving at once"
+def _stack_of_main_thread() -> list[FrameType]:
+    """Return the frames of the main thread, the innermost first."""
     frame = sys._current_frames().get(threading.main_thread().ident or 0)
-    stack = [] if frame is None else [each for each, _ in traceback.walk_stack(frame)]
-    return "\n  ".join([f"{text}; unsaved results are lost", *own_frames_of(reversed(stack))]) + "\n"
+    return [] if frame is None else [each for each, _ in traceback.walk_stack(frame)]
+
+
+def _is_at_breakpoint() -> bool:
+    """Return True if the main thread is at the prompt of pdb, or of a debugger that is derived from it."""
+    return any(
+        frame.f_globals.get("__name__") == "pdb" and frame.f_code.co_name == "interaction"
+        for frame in _stack_of_main_thread()
+    )
 
 
 stop_limit = StopLimit()

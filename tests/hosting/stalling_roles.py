@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import ctypes
 import os
+import pdb
 import select
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -43,6 +45,14 @@ def blocks_in_compiled_code():
 def waits_for_a_pool():
     """Python waits for the threads of a pool before it exits."""
     ThreadPoolExecutor(1).submit(blocks).result()
+
+
+def debugs():
+    """Wait at the prompt of pdb, which reads its commands from the named pipe `commands`."""
+    with open(FOLDER / "commands") as commands:
+        debugger = pdb.Pdb(stdin=commands, stdout=sys.stdout, nosigint=True, readrc=False)
+        debugger.set_trace()
+        (FOLDER / "continued").touch()
 
 
 def stall_at(place, *_):
@@ -97,9 +107,14 @@ class Staller(rml.Role, rml.Runnable):
         self.result().append("the result")
         self.call_task(self.id, "work").result()
         self.call(self.id, "serve")
+        if PLACE == "stop-after-signal":
+            (FOLDER / "stalled").touch()
+            polls()
         if PLACE == "stop":
+            (FOLDER / f"stalled-{self.id.actor_name}").touch()
             (FOLDER / "stalled").touch()
             globals()[WAY]()
 
     def stop(self):
         stall_at("stop")
+        stall_at("stop-after-signal")

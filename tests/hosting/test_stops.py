@@ -204,6 +204,42 @@ def test_an_actor_that_cannot_stop_says_where_it_hangs(tmp_path):
     assert "in blocks_in_compiled_code" in command.output
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["run", "simulate"])
+def test_elements_are_saved_although_the_stop_of_their_role_hangs(tmp_path, name):
+    with Command(tmp_path, name, "stop") as command:
+        command.wait_for_stall()
+        assert command.end_by(signal.SIGTERM) == 143
+    assert "saving the elements" in command.output
+    assert [file.read_text() for file in tmp_path.rglob("result.txt")] == ["['the result']"]
+
+
+@pytest.mark.long
+def test_a_breakpoint_may_outlast_the_limit_after_ctrl_c(tmp_path):
+    os.mkfifo(tmp_path / "commands")
+    with (
+        open(tmp_path / "commands", "r+b", buffering=0) as commands,
+        Command(tmp_path, "run", "stop-after-signal", "debugs") as command,
+    ):
+        command.wait_for_stall()
+        command.process.send_signal(signal.SIGINT)
+        command.wait_for(lambda: "(Pdb)" in command.output)
+        let_pass(COMMANDS["run"][1] + 1)
+        commands.write(b"continue\n")
+        assert command.wait_for_end() == 130
+    assert (tmp_path / "continued").exists()
+
+
+@pytest.mark.long
+def test_workers_that_hang_share_one_deadline(tmp_path):
+    with Command(tmp_path, "workers", "stop") as command:
+        command.wait_for_stall()
+        command.wait_for(lambda: len(list(tmp_path.glob("stalled-*"))) == 2)
+        assert command.end_by(signal.SIGTERM) == 143
+    (log,) = tmp_path.rglob("logs.jsonl")
+    assert log.read_text().count("is killed: it does not stop") == 2
+
+
 @pytest.mark.parametrize(
     ("place", "way"),
     [

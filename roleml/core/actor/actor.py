@@ -721,6 +721,13 @@ def unwritten(actor: BaseActor) -> list[str]:
     return [f"element {actor.profile.name}/{name} is not saved: {reason}" for name, reason in found.items()]
 
 
+def save_remaining_elements(actor: BaseActor) -> None:
+    """Write the elements that have a `serializer_destination`, while a stop hangs in another thread."""
+    if not actor.killed:
+        with actor.ctx.activate():
+            actor._parts.elements.save_remaining()
+
+
 def require_written(failures: Iterable[str]) -> None:
     """Raise OSError if `unwritten` has found elements, after their actors have stopped."""
     if found := list(failures):

@@ -34,6 +34,7 @@ from roleml.shared.errors import RoleMLError
 from roleml.shared.forks import renew_locks, warn_once_among_siblings
 from roleml.shared.replacing import replacing
 from roleml.shared.spool import belongs_on_disk, spool
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.system_errors import explain, require_writable
 
 logger = logging.getLogger("roleml.actor")
@@ -236,7 +237,8 @@ class Checkpoints:
                 "roles": roles,
                 "random": rng_state.capture(),
             }
-            self._write(self.path, content)
+            with stop_limit.paused():
+                self._write(self.path, content)
             self._kept.update(new)
 
     def forget(self, name: str) -> None:

@@ -367,6 +367,8 @@ class Elements:
         self._lock = threading.Lock()
         self._roles: dict[str, Role] = {}
         self._instances: dict[str, dict[str, ElementInstance[Any]]] = {}
+        #: the same for the roles that are ending
+        self._ending: dict[str, dict[str, ElementInstance[Any]]] = {}
         #: by element of a role that is ending or has ended: the reason why it is not in its destination
         self._unwritten: dict[str, str] = {}
 
@@ -463,16 +465,30 @@ class Elements:
         """
         with self._lock:
             self._roles.pop(name, None)
-            instances = self._instances.pop(name, {})
+            instances = self._ending[name] = self._instances.pop(name, {})
             self._unwritten |= {each.name: _NOT_ENDED for each in instances.values() if each.saves_at_end}
         for instance in instances.values():
-            if instance.saves_at_end:
-                with stop_limit.paused():
-                    failure = self._attempt("serialized", instance, instance.serialize)
-                with self._lock:
-                    self._unwritten.pop(instance.name, None)
-                    self._unwritten |= {instance.name: failure} if failure else {}
+            self._save(instance)
             self._attempt("destructed", instance, partial(instance.retire, deadline))
+        with self._lock:
+            self._ending.pop(name, None)
+
+    def save_remaining(self) -> None:
+        """Write all elements that still exist to their destinations, since their roles cannot end in time."""
+        with self._lock:
+            roles = [*self._ending.values(), *self._instances.values()]
+            remaining = [each for instances in roles for each in instances.values()]
+        for instance in remaining:
+            self._save(instance)
+
+    def _save(self, instance: ElementInstance[Any]) -> None:
+        """Write an element if it has a destination, however long that takes."""
+        if instance.saves_at_end:
+            with stop_limit.paused():
+                failure = self._attempt("serialized", instance, instance.serialize)
+            with self._lock:
+                self._unwritten.pop(instance.name, None)
+                self._unwritten |= {instance.name: failure} if failure else {}
 
     def unwritten(self) -> dict[str, str]:
         """Return the elements that have a destination and are not written to it, each with the reason."""

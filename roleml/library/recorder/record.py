@@ -106,7 +106,7 @@ class Record:
         try:
             self.stop_watching()
         finally:
-            with stop_limit.paused(), self._lock, ExitStack() as files:
+            with self._lock, stop_limit.paused(), ExitStack() as files:
                 self._closed = True
                 files.callback(self._writers.close)
                 files.callback(self._log.close)

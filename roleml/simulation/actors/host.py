@@ -14,7 +14,7 @@ from functools import cached_property, partial
 from typing import Any, NamedTuple, TypeVar
 
 from roleml.core.actor import rng_state
-from roleml.core.actor.actor import unwritten
+from roleml.core.actor.actor import save_remaining_elements, unwritten
 from roleml.core.actor.failures import FailureReport
 from roleml.core.actor.native import NativeRole
 from roleml.core.actor.reports import Report
@@ -314,8 +314,13 @@ class Host:
                 for process in list(self._dormant.woken.values()):
                     woken.callback(stop, process)
 
+        def save_elements() -> None:
+            for process in self._built_processes.values():
+                save_remaining_elements(process.actor)
+
         first = next(iter(self._dormant_names.values()), None)
         with contextlib.ExitStack() as steps:  # in reverse order; an interruption ends only one of them
+            steps.enter_context(stop_limit.saving_at_limit(save_elements))
             steps.callback(self._restore_process_settings)
             steps.callback(self._console.close)
             steps.callback(end_idle_workers)

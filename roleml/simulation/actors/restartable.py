@@ -179,8 +179,9 @@ class SimulatedProcess:
 
     def stop(self, timeout_s: float) -> None:
         """Stop the actor permanently. A restart that takes longer than the timeout is abandoned."""
+        has_lock = self._lock.acquire(timeout=timeout_s)
         self._stopped = True
-        if self._lock.acquire(timeout=timeout_s):
+        if has_lock:
             self._lock.release()
         else:
             timeout_s = 0.0

@@ -19,6 +19,7 @@ from gevent.exceptions import BlockingSwitchOutError
 
 from roleml.core.logs import warn_once
 from roleml.shared.forks import handle_signal
+from roleml.shared.stop_limit import stop_limit
 from roleml.shared.units import duration
 from roleml.simulation.main_process.all_hosts import Hosts
 from roleml.simulation.virtual.waits import describe_turn, describe_waits
@@ -234,6 +235,7 @@ class Supervisor:
     def _abandon_turn(self) -> None:
         """Switch away from the running thread, and never resume it. The main thread gets a `Halt` instead."""
         self._is_halt_pending |= gevent.getcurrent() is self._main
+        stop_limit.forget_pauses()  # the watchdog would wait for ever for the end of an abandoned serializer
         vars(gevent.getcurrent()).pop("switch_out", None)  # this is no wait that torch could object to
         gevent.get_hub().switch()
 

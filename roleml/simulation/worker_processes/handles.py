@@ -18,6 +18,7 @@ import os
 import queue
 import signal
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -50,6 +51,7 @@ class Answer:
     def __init__(self) -> None:
         # not a future, because a signal may interrupt the main thread's wait at any time
         self._outcome: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()
+        self._asked_s = time.monotonic()
 
     def put(self, value: Any, error: BaseException | None) -> None:
         """Complete the call with its value, or with an `error` that :meth:`get` raises."""
@@ -64,6 +66,10 @@ class Answer:
         if error is not None:
             raise error
         return value
+
+    def get_by(self, age_s: float) -> Any:
+        """Work like :meth:`get`, but count the time from the call, so that several waits do not add up."""
+        return self.get(max(0.0, self._asked_s + age_s - time.monotonic()))
 
 
 class BaseWorker(ABC):
@@ -202,11 +208,11 @@ class Worker(BaseWorker):
 
     def _await_stop_after_failure(self, stopped: Answer) -> Any:
         try:
-            return stopped.get(EXIT_S)
+            return stopped.get_by(EXIT_S)
         except queue.Empty:
             if any(each is not stopped for each in list(self._answers.values())):
                 raise
-        return stopped.get(STOP_AFTER_FAILURE_S - EXIT_S)
+        return stopped.get_by(STOP_AFTER_FAILURE_S)
 
     def _describe_loss(self) -> str:
         """Wait for the exit code of the process, and return an error message that explains it."""

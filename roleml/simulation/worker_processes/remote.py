@@ -132,7 +132,7 @@ class RemoteWorker(BaseWorker):
         value: Stopped | None = None
         try:
             with suppress(queue.Empty, WorkerEndedError):  # it ends by itself when this process leaves
-                value = stopped.get(STOP_AFTER_FAILURE_S if failed else None)
+                value = stopped.get_by(STOP_AFTER_FAILURE_S) if failed else stopped.get()
         finally:
             self._control.close()
             self._listener.join()

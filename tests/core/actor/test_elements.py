@@ -629,6 +629,31 @@ def test_finalizing_waits_for_a_constructor_until_the_deadline(timeout_s: float 
     wait_until(lambda: thing.log.count("destruct") == 1)
 
 
+def test_the_elements_behind_a_hanging_destructor_can_be_saved(tmp_path: Path) -> None:
+    elements, _ = elements_with_worker()
+    has_begun, may_end = threading.Event(), threading.Event()
+    written = []
+
+    def destruct(_: object) -> None:
+        has_begun.set()
+        assert may_end.wait(DEADLINE_S)
+
+    def write(value: object, _: IO[Any]) -> None:
+        written.append(value)
+
+    first = Impl(impl=1, serializer=write, serializer_destination=tmp_path / "first", destructor=destruct)
+    second = Impl(impl=Thing(), serializer=write, serializer_destination=tmp_path / "second")
+    elements.implement("worker", "extra", first)
+    elements.implement("worker", "big-model", second)
+    finalized = in_thread(elements.finalize, "worker")
+    assert has_begun.wait(DEADLINE_S)
+    elements.save_remaining()
+    assert written == [1, second.impl]
+    assert elements.unwritten() == {}
+    may_end.set()
+    finalized.result(DEADLINE_S)
+
+
 def test_an_unused_element_is_not_saved_at_the_end_and_logs_no_error(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
