@@ -29,6 +29,7 @@ from roleml.core.role.types import Stateful
 from roleml.core.status import StatusTransferCallbackError
 from roleml.messaging.codec import Body, Codec
 from roleml.shared.interfaces import Runnable
+from roleml.shared.stop_limit import stop_limit
 from tests.actors import DEADLINE_S, Actors, Gate, Probe, at, in_thread
 
 
@@ -173,6 +174,20 @@ def test_a_handler_that_a_stop_has_abandoned_saves_nothing(
     actor.stop(0.01)
     assert role.has_ended.wait(DEADLINE_S)
     assert (role.count, content(tmp_path)["roles"]["role"]["state"]["count"]) == (2, 1)
+
+
+def test_the_limit_of_a_stop_waits_for_a_checkpoint_that_is_being_written(
+    actors: Actors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    role, gate = Counting(), Gate()
+    start(actors, tmp_path, role)
+    monkeypatch.setattr(Checkpoints, "_write", lambda *_: gate.pass_through())
+    saving = in_thread(role.save_checkpoint)
+    gate.entered()
+    assert stop_limit.is_paused
+    gate.open()
+    saving.result(DEADLINE_S)
+    assert not stop_limit.is_paused
 
 
 def test_without_a_folder_nothing_is_saved(actors: Actors, probe: Probe, tmp_path: Path) -> None:
