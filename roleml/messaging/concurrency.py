@@ -78,6 +78,10 @@ class ConcurrencyLimit:
                 self._start_next()
         task.when_cancelled(partial(self._withdraw, turn, task))
 
+    def holds_back(self, task: Cancellation) -> bool:
+        """Return true if other tasks take all places, so that this unfinished one has to wait."""
+        return not self._free and task not in self._running and task not in self._starting
+
     @contextmanager
     def lending_place(self, task: Cancellation) -> Iterator[None]:
         """Let admitted tasks use the place of one that waits for its role, since the pause waits for them."""

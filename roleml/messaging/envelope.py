@@ -26,6 +26,8 @@ STOPPING = "stopping"
 UNREACHABLE = "unreachable"
 #: The remark on the notice that a task stays stored, since its actor does not host its role.
 NO_ROLE = "no role"
+#: The remark on the acceptance of a task that waits for its turn. A second acceptance follows at its start.
+QUEUED = "queued"
 
 
 class Kind(Enum):

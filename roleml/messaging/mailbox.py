@@ -21,7 +21,16 @@ from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.compat import wait_for_old_callee
 from roleml.messaging.disabled import ForkedTransport
-from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind, with_remark
+from roleml.messaging.envelope import (
+    QUEUED,
+    Address,
+    Answer,
+    Envelope,
+    Failure,
+    FailureKind,
+    Kind,
+    with_remark,
+)
 from roleml.messaging.exceptions import (
     CodecError,
     DecodeError,
@@ -173,6 +182,10 @@ class Mailbox:
         """The requests of this actor without a reply, the oldest first."""
         return self._requests.all()
 
+    def is_queued(self, task: Pending) -> bool:
+        """Return true if a task without a result waits for the concurrency limit of its channel."""
+        return task.remark == QUEUED if task.work is None else self.server.is_queued(task.work)
+
     def describe_task(self, task: Pending) -> str:
         """Return what is known of a task without a result, such as "it is still running"."""
         actor, role = task.target
@@ -181,6 +194,8 @@ class Mailbox:
             return f"its actor is offline, so it {fate} when {actor} is back"
         if task.target in self._requests.missing_roles:
             return f"it is stored, and waits, since actor {actor} hosts no role {role!r}"
+        if self.is_queued(task):
+            return "it waits for its turn, since its channel limits the concurrency"
         return "it is still running" if task.accepted else "it has not started, as far as its caller knows"
 
     def call(self, kind: Kind, source: Address, target: Address, channel: str, content: Any) -> Any:
@@ -704,6 +719,7 @@ class Mailbox:
         elif envelope.kind is Kind.ACCEPTED and envelope.answer is Answer.STORED:
             pending.keep()
         elif envelope.kind is Kind.ACCEPTED:
+            pending.remark = envelope.key
             pending.accept()
         elif envelope.answer is Answer.OFFLINE:
             self._run_later(

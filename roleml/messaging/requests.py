@@ -21,8 +21,6 @@ from roleml.shared.executors import waiting
 
 logger = logging.getLogger("roleml.messaging")
 
-#: State of a request -> its description in the log.
-_PHASES = ("not answered yet", "stored by the broker until its actor takes it", "running", "done")
 #: Most answers arrive within this time. Only a longer wait needs a schedule of reports.
 BRIEF_S = 1.0
 #: The number of targets whose process marks are remembered.
@@ -90,7 +88,7 @@ class Pending:
         self.since = time.monotonic()
         #: true once the target has begun with it
         self.accepted = False
-        #: the remark beside its result: see `Remarked`
+        #: the remark beside its latest answer: see `Remarked`
         self.remark = ""
         #: for a control: the incarnation that has answered it with a value
         self.callee: Incarnation | None = None
@@ -232,8 +230,16 @@ class Pending:
             self._settled.append(callback)
             return True
 
-    def wait(self, timeout_s: float | None = None, state: int = DONE) -> bool:
-        """Wait until this is done, or in the given state. Return false after ``timeout_s`` seconds."""
+    def wait(
+        self,
+        timeout_s: float | None = None,
+        state: int = DONE,
+        describe: Callable[[Pending], str] = lambda _: "not answered yet",
+    ) -> bool:
+        """Wait until this is done, or in the given state. Return false after ``timeout_s`` seconds.
+
+        A long wait is logged, with the text of ``describe``.
+        """
         with self._lock:
             if self._state >= state:
                 return True
@@ -243,14 +249,16 @@ class Pending:
         brief_s = BRIEF_S if timeout_s is None else max(0.0, min(timeout_s, BRIEF_S))
         with waiting():
             if not waiter.acquire(timeout=brief_s):
-                self._wait_long(waiter, Deadline(timeout_s, waited_s=brief_s))
+                self._wait_long(waiter, Deadline(timeout_s, waited_s=brief_s), describe)
         with self._lock:
             self._waiters.pop(waiter, None)
             return self._state >= state
 
-    def _wait_long(self, waiter: threading.Lock, deadline: Deadline) -> None:
+    def _wait_long(
+        self, waiter: threading.Lock, deadline: Deadline, describe: Callable[[Pending], str]
+    ) -> None:
         while not waiter.acquire(timeout=deadline.next_wait_s()) and not deadline.exhausted:
-            deadline.report(logger, "waiting for %s, %s", self, _PHASES[self._state])
+            deadline.report(logger, "waiting for %s, %s", self, describe(self))
 
 
 @dataclass(slots=True)

@@ -16,6 +16,7 @@ from roleml.messaging.cancellation import Cancellation, Tasks
 from roleml.messaging.codec import Body
 from roleml.messaging.concurrency import ConcurrencyLimit
 from roleml.messaging.envelope import (
+    QUEUED,
     Address,
     Answer,
     Envelope,
@@ -134,6 +135,11 @@ class Server:
     def limit_of(self, request: Request) -> ConcurrencyLimit | None:
         """Return the limit of a task's channel, if there is one."""
         return self._limits.get((request.target[1], request.channel)) if request.kind is Kind.TASK else None
+
+    def is_queued(self, task: Cancellation) -> bool:
+        """Return true if an unfinished task waits for the limit of its channel."""
+        limit = self._limits.get((task.target[1], task.channel))
+        return limit is not None and limit.holds_back(task)
 
     def run_in_turn(self, request: Request, job: Job, started: Started) -> None:
         """Call the job that serves a request of this actor itself: here, or later if it has to wait."""
@@ -256,7 +262,7 @@ class Server:
         if limit.try_run(cancellation, serve, started):
             return
         if is_admitted():
-            self._report_accepted(envelope)
+            self._answer(envelope, Kind.ACCEPTED, Answer.VALUE, Remarked(None, QUEUED))
             limit.enqueue(cancellation, serve_after_wait)
         else:
             serve(started)

@@ -102,15 +102,7 @@ def problems(survey: Survey) -> Iterator[Finding]:
                 f"deploy the role again with the Conductor, or add it to the configuration of {actor}; "
                 f"to delete the tasks, stop the actor, and run roleml broker forget --force {actor}",
             )
-    for actor, report in survey.reports.items():
-        for refused in report.get("refused_subscriptions", ()):
-            yield Finding(
-                "warning",
-                "roles",
-                f"{actor}/{refused['role']} cannot subscribe to {refused['channel']}, since "
-                f"{refused['source']} has no such event",
-                "restart the source with code that has this event, or correct the name in the @EventHandler",
-            )
+    yield from _failed_subscriptions(survey.reports)
     for each in running_handlers(survey):
         if each.is_slow:
             yield Finding(
@@ -158,6 +150,23 @@ def notable_waits(survey: Survey) -> list[Wait]:
 
 def _wait_finding(wait: Wait) -> Finding:
     return Finding("warning", "waits", wait.describe(), "the run continues as soon as it has its quorum")
+
+
+def _failed_subscriptions(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+    """Yield a finding for each declared handler whose source lacks the event, or is missing in its actor."""
+    for actor, report in reports.items():
+        for each in report.get("unaccepted_subscriptions", ()):
+            host, _, role = each["source"].partition("/")
+            if host in reports and role not in reports[host]["roles"]:
+                reason = f"{host} does not have the role {role}"
+                remedy = f"deploy that role, or correct the relationship of {actor}"
+            elif each["is_refused"]:
+                reason = f"{each['source']} has no such event"
+                remedy = "restart the source with code that has this event, or correct the @EventHandler"
+            else:
+                continue
+            text = f"{actor}/{each['role']} cannot subscribe to {each['channel']}, since {reason}"
+            yield Finding("warning", "roles", text, remedy)
 
 
 def run_errors(survey: Survey) -> dict[tuple[str, str], str | None]:

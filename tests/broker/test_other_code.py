@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import logging
+
 import pytest
 
 import roleml.essentials as rml
 from roleml.core.actor.incoming_calls import IncomingCalls
 from roleml.messaging.envelope import Kind
 from roleml.messaging.rabbitmq import inquiries, topology
+from roleml.shared import deadline
 from tests.actors import DEADLINE_S, Gate, at, in_thread, wait_until
 from tests.broker.client import channel_to
-from tests.core.actor.test_other_code import Client, OtherCodeContract, logged
+from tests.core.actor.test_other_code import Client, OtherCodeContract, logged, timeout_of
 
 SCORER = at("edge/scorer")
 
@@ -183,3 +186,21 @@ def test_the_timeout_of_a_task_says_what_is_known_of_it(actors, server):
     edge.roles["client"].gate.open()
     edge.start_role("client")
     assert [task.result(DEADLINE_S) for task in (started, stored)] == [1, 2]
+
+
+def test_the_log_of_a_long_wait_says_that_the_actor_of_a_started_task_is_offline(
+    actors, server, caplog, monkeypatch
+):
+    caplog.set_level(logging.INFO, "roleml.messaging")
+    client = Client()
+    edge = actors.start("edge", {"client": client})
+    task = server.call_task(at("edge/client"), "train", {"number": 1})
+    wait_until(lambda: "still running" in timeout_of(task))
+    edge.stop(0)
+    client.gate.open()
+    wait_until(lambda: "offline" in timeout_of(task))
+    monkeypatch.setattr(deadline, "FIRST_REPORT_AFTER_S", 0.01)
+    waiting = in_thread(task.exception)
+    wait_until(lambda: "waiting for edge/client.train, its actor is offline" in caplog.text)
+    task.cancel()
+    waiting.result(DEADLINE_S)

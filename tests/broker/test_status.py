@@ -540,16 +540,20 @@ def test_logs_end_after_a_given_time(
     assert capsys.readouterr().out == ""
 
 
-def test_a_subscription_is_a_problem_until_its_source_has_the_event(actors, url, management, capsys):
+@pytest.mark.parametrize(
+    ("role", "reason"),
+    [("source", "S/source has no such event"), ("other", "S does not have the role source")],
+)
+def test_a_subscription_is_a_problem_until_its_source_has_the_event(
+    actors, url, management, capsys, role, reason
+):
     def status():
         code = main(["status", "--broker", url, *management, "--strict"])
         return code, " ".join(capsys.readouterr().out.split())
 
-    source = actors.start("S", {"source": rml.Role()})
+    source = actors.start("S", {role: rml.Role()})
     actors.start("M", {"monitor": Monitor()}, relationships={"source": ["S/source"]})
-    wait_until(
-        lambda: "! M/monitor cannot subscribe to news, since S/source has no such event" in status()[1]
-    )
+    wait_until(lambda: f"! M/monitor cannot subscribe to news, since {reason}" in status()[1])
     code, text = status()
     assert (code, "2 of 2 actors online" in text) == (1, True)
     source.stop()

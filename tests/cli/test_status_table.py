@@ -144,3 +144,11 @@ def test_three_long_calls_of_each_kind_are_listed_and_the_others_counted(more: i
         "  a: receiving from b, 5 of 9 B",
         "  a: receiving from b/r, 5 B",
     ]
+
+
+def test_a_long_task_that_waits_for_its_turn_is_not_shown_as_running() -> None:
+    call = waits_for("b/r.t", accepted=True)["waiting_for"][0] | {"is_queued": True}
+    assert remarks(surveyed(online("a", waiting_for=[call] * 4), online("b", "r")))[-2:] == [
+        "  a has waited 60 s for the task b/r.t, which waits for its turn",
+        "  a waits for 1 more that are running or queued",
+    ]

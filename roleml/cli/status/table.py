@@ -203,9 +203,12 @@ def _delays(sight: Sight, survey: Survey) -> Iterator[str]:
     served = [call for call in _long_calls(report) if _is_served(call, survey)]
     for call in served[:MOST_CALLS]:
         duration, kind, target = ago(call["for_s"]), call["kind"], call["target"]
-        yield f"{sight.name} has waited {duration} for the {kind} {target}, which is running"
+        state = "waits for its turn" if call.get("is_queued") else "is running"
+        yield f"{sight.name} has waited {duration} for the {kind} {target}, which {state}"
     if len(served) > MOST_CALLS:
-        yield f"{sight.name} waits for {len(served) - MOST_CALLS} more that are running"
+        others = served[MOST_CALLS:]
+        state = "running or queued" if any(call.get("is_queued") for call in others) else "running"
+        yield f"{sight.name} waits for {len(others)} more that are {state}"
     for role, number in report.get("events_waiting", {}).items():
         yield (
             f"{sight.name}/{role} has a backlog of {counted(number, 'event')} in its process, which the "

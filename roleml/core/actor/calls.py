@@ -90,7 +90,7 @@ class Invocation(TaskInvocation):
         return is_cancelled
 
     def _wait(self, timeout: float | None) -> None:
-        if not self._pending.wait(timeout):
+        if not self._pending.wait(timeout, describe=self._mailbox.describe_task):
             raise TaskResultTimeoutError(
                 f"no result of {self._pending} within {timeout} s; "
                 f"{self._mailbox.describe_task(self._pending)}, and result() can be called again"

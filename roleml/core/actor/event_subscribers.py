@@ -91,9 +91,16 @@ class Events:
         """Return the active subscriptions of local roles."""
         return [each for inlet in self._inlets.all() for each in inlet.all() if each.active]
 
-    def refused(self) -> list[Subscription]:
-        """Return the subscriptions of declared handlers whose sources lack the event."""
-        return [each for inlet in self._inlets.all() for each in inlet.all() if each.is_refused]
+    def unaccepted(self) -> list[Subscription]:
+        """Return the subscriptions that were refused, and then those that wait for a connected actor."""
+        found = [
+            each
+            for inlet in self._inlets.all()
+            for each in inlet.all()
+            if each.since is None and not inlet.discontinued
+        ]
+        waiting = [each for each in found if not self._mailbox.is_down(each.origin.source.actor_name)]
+        return [each for each in found if each.is_refused] + [each for each in waiting if not each.is_refused]
 
     def has_subscribers(self, origin: ChannelID) -> bool:
         """Return True if any local role has subscribed to that event."""

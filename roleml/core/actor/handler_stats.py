@@ -165,12 +165,13 @@ class RunningTasks:
     """The running tasks of a channel, with two warnings.
 
     One comes if a channel without a limit starts its tasks faster than they end. The other comes once, if a
-    task of a restarted caller runs beside one that its earlier process has left behind.
+    task of a restarted caller runs beside one that its earlier process has left behind. The library's
+    handlers guard their own state, so that one is only for a user's.
 
     It needs no lock: each change is a single operation.
     """
 
-    def __init__(self, ctx: Context, where: str, *, has_limit: bool) -> None:
+    def __init__(self, ctx: Context, where: str, *, has_limit: bool, is_users_code: bool) -> None:
         self._ctx = ctx
         self._where = where
         #: by caller and id
@@ -179,7 +180,7 @@ class RunningTasks:
         self._has_timer = False
         #: by caller: a process that may have running tasks. Only a task of another one needs a search.
         self._processes: dict[Address, str] = {}
-        self._has_warned_of_overlap = False
+        self._may_warn_of_overlap = is_users_code
 
     def add(self, task: Request) -> None:
         if not self._running and len(self._processes) > MOST_CALLERS:
@@ -188,9 +189,10 @@ class RunningTasks:
         if len(self._running) > self._warn_from and not self._has_timer:
             self._has_timer = True
             shared_clock().after(PILED_S, self._warn_if_piled_up)
-        process = _process_of(task)
-        if self._processes.setdefault(task.source, process) != process and not self._has_warned_of_overlap:
-            self._warn_of_overlap(task, process)
+        if self._may_warn_of_overlap:
+            process = _process_of(task)
+            if self._processes.setdefault(task.source, process) != process:
+                self._warn_of_overlap(task, process)
 
     def remove(self, task: Request) -> None:
         self._running.pop((task.source, task.id), None)
@@ -208,7 +210,7 @@ class RunningTasks:
         is_wanted = any(each is task for each in wanted)
         if is_repetition or not is_wanted or all(each.key in own_keys for each in foreign):
             return
-        self._has_warned_of_overlap = True
+        self._may_warn_of_overlap = False
         with self._ctx.activate():
             logger.warning(
                 "tasks of two processes of %s overlap at %s: that caller was restarted, and its earlier task "

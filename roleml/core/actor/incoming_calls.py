@@ -243,14 +243,14 @@ class IncomingCalls:
             message_logger.debug(
                 "serving %s for %s: %s.%s with args %s", kind, source, target, channel, message.args
             )
-        running = self._running_tasks(served, request) if request.kind is Kind.TASK else None
+        running = self._running_tasks(served, request, handler) if request.kind is Kind.TASK else None
         save = self._checkpoints.path is not None and _declaration(served.role, channel, kind).checkpoint
         return partial(self._run, request, ticket, handler, source, message, running, save)
 
     def _address(self, name: str) -> RoleInstanceID:
         return RoleInstanceID(self._ctx.profile.name, name)
 
-    def _running_tasks(self, served: _Served, task: Request) -> RunningTasks | None:
+    def _running_tasks(self, served: _Served, task: Request, handler: MessageHandler) -> RunningTasks | None:
         """Return the record of the tasks on a task's channel, or None if a stored result will answer it.
 
         An idle actor has no such records, to save memory.
@@ -262,8 +262,12 @@ class IncomingCalls:
             return None
         if channel in served.running:
             return served.running[channel]
-        has_limit = self._mailbox.server.limit_of(task) is not None
-        running = RunningTasks(self._ctx, f"{served.address}.{channel}", has_limit=has_limit)
+        running = RunningTasks(
+            self._ctx,
+            f"{served.address}.{channel}",
+            has_limit=self._mailbox.server.limit_of(task) is not None,
+            is_users_code=not str(handler.__module__).startswith("roleml."),
+        )
         return served.running.setdefault(channel, running)
 
     def _find_for_caller(self, request: Request, kind: str) -> tuple[_Served, MessageHandler]:

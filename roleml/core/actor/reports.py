@@ -26,6 +26,7 @@ from roleml.core.actor.runnables import Runnables
 from roleml.core.actor.senders.declaration import Senders
 from roleml.core.actor.starting import Starting
 from roleml.core.actor.status import RoleStatusManager
+from roleml.core.actor.subscriptions import Subscription
 from roleml.core.context import Context
 from roleml.core.role.base import Role
 from roleml.messaging.envelope import Kind
@@ -80,9 +81,9 @@ class Reports:
             "passes": [each._asdict() for each in passes],
             "events_waiting": dict(Counter(job.role for job in self.dispatch.backlog())),
             "missed_events": self.events.losses.counts(),
-            "refused_subscriptions": [
-                {"role": each.subscriber, "source": str(each.origin.source), "channel": each.origin.channel}
-                for each in self.events.refused()[:MOST_WAITING]
+            "unaccepted_subscriptions": [
+                {**_describe_subscription(each), "is_refused": each.is_refused}
+                for each in self.events.unaccepted()[:MOST_WAITING]
             ],
             "missing_members": self.starting.missing()[:MOST_WAITING],
             "removed": self.mailbox.removals.names(),
@@ -108,10 +109,7 @@ class Reports:
                 name: sorted(map(str, self.ctx.relationships.get_relationship_view(name)))
                 for name in self.ctx.relationships.all_relationships()
             },
-            "subscriptions": [
-                {"role": each.subscriber, "source": str(each.origin.source), "channel": each.origin.channel}
-                for each in self.events.subscriptions()
-            ],
+            "subscriptions": [_describe_subscription(each) for each in self.events.subscriptions()],
             "calls": [
                 {
                     "role": call.source,
@@ -128,6 +126,7 @@ class Reports:
                     "role": pending.source[1],
                     "target": str(pending),
                     "accepted": pending.accepted,
+                    "is_queued": self.mailbox.is_queued(pending),
                     "for_s": now - pending.since,
                 }
                 for pending in waiting[:MOST_WAITING]
@@ -175,6 +174,11 @@ def describe_role(
         "services": sorted(cls.services),
         "tasks": sorted(cls.tasks),
     }
+
+
+def _describe_subscription(subscription: Subscription) -> dict[str, str]:
+    source, channel = subscription.origin
+    return {"role": subscription.subscriber, "source": str(source), "channel": channel}
 
 
 def describe_failure(stats: HandlerStats, now: float) -> dict[str, Any] | None:
@@ -326,7 +330,7 @@ _OPTIONAL = {
     "running": _mapping(_mapping(_number)),
     "events_waiting": _mapping(_number),
     "missed_events": _list(_record(role=_text, source=_text, channel=_text, number=_number, exact=_number)),
-    "refused_subscriptions": _list(_record(role=_text, source=_text, channel=_text)),
+    "unaccepted_subscriptions": _list(_record(role=_text, source=_text, channel=_text, is_refused=_number)),
     "missing_members": _list(_text),
     "removed": _list(_text),
     "leaving": _list(_transfer),

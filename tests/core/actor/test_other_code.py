@@ -9,6 +9,7 @@ import pytest
 import roleml.essentials as rml
 from roleml.core.actor.actor import failures_of
 from roleml.core.actor.handler_stats import RunningTasks
+from roleml.library.trainers.epoch import EpochTrainer
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
 from tests.actors import DEADLINE_S, Emitter, Gate, Probe, at, wait_until
@@ -56,7 +57,14 @@ def logged(caplog, text, level=logging.WARNING):
 
 
 def refused_in_report(monitor):
-    return monitor.base.reports_of(["M"], DEADLINE_S)["M"].get("refused_subscriptions", [])
+    unaccepted = monitor.base.reports_of(["M"], DEADLINE_S)["M"].get("unaccepted_subscriptions", [])
+    return [each for each in unaccepted if each.pop("is_refused")]
+
+
+def timeout_of(task):
+    with pytest.raises(rml.TaskResultTimeoutError) as caught:
+        task.result(0)
+    return str(caught.value)
 
 
 def new_server(actors):
@@ -104,6 +112,32 @@ class OtherCodeContract:
         source.add_role("source", Eager())
         source.start_role("source")
         assert monitor.next_args() == {"n": 0}
+
+    def test_a_subscriber_hears_a_source_whose_actor_had_lacked_that_role(self, actors):
+        monitor = Monitor()
+        old = actors.start("S")
+        actors.start("M", {"monitor": monitor}, relationships=FOLLOWS)
+        old.stop()
+        actors.start("S", {"source": Eager()})
+        assert monitor.next_args() == {"n": 0}
+
+    @pytest.mark.parametrize("caller", ["S", "C"], ids=["from another actor", "from the same actor"])
+    def test_a_task_that_waits_for_its_turn_is_not_described_as_running(self, actors, caller):
+        client, server, gate = Client(), rml.Role(), Gate()
+        if caller == "S":
+            actors.start("C", {"client": client})
+        actors.start(caller, {"server": server} | ({"client": client} if caller == "C" else {}))
+        first, second = [server.call_task(CLIENT, "train-alone", {"number": n}) for n in (1, 2)]
+        client.gate.entered()
+        wait_until(lambda: "it is still running" in timeout_of(first))
+        wait_until(lambda: "it waits for its turn" in timeout_of(second))
+        calls = server.base.reports_of([caller], DEADLINE_S)[caller]["waiting_for"]
+        assert [call["is_queued"] for call in calls if call["kind"] == "task"] == [False, True]
+        first_gate, client.gate = client.gate, gate
+        first_gate.open()
+        assert gate.entered() == 2
+        wait_until(lambda: "it is still running" in timeout_of(second))
+        gate.open()
 
     @pytest.mark.parametrize("channel", ["train", "train-in-threes"])
     def test_tasks_of_two_processes_of_one_caller_cause_one_warning(self, actors, caplog, channel):
@@ -155,8 +189,35 @@ class TestOnEmbeddedBroker(OtherCodeContract):
     pass
 
 
+class LibraryTrainer(EpochTrainer):
+    def __init__(self):
+        super().__init__()
+        self.gate = Gate()
+
+    def _take_part(self, request):
+        self.gate.pass_through()
+
+
+class OverridingTrainer(LibraryTrainer):
+    def train2(self, caller):
+        self.gate.pass_through()
+
+
+@pytest.mark.parametrize(("cls", "warnings"), [(LibraryTrainer, 0), (OverridingTrainer, 1)])
+def test_only_a_handler_that_the_user_has_written_warns_of_an_overlap(actors, caplog, cls, warnings):
+    trainer = cls()
+    actors.start("C", {"client": trainer})
+    for _ in range(2):
+        actor, server = new_server(actors)
+        server.call_task(CLIENT, "train2")
+        trainer.gate.entered()
+        actor.stop()
+    trainer.gate.open()
+    assert len(logged(caplog, OVERLAP)) == warnings
+
+
 def test_ids_that_name_no_process_never_count_as_an_overlap(actors, caplog):
-    running = RunningTasks(actors.make("C").ctx, "C/client.train", has_limit=False)
+    running = RunningTasks(actors.make("C").ctx, "C/client.train", has_limit=False, is_users_code=True)
     for task_id in ("3f2a9c1e-7b1d-4c55-9d0e-000000000001", "9a77c0de-1111-4c55-9d0e-000000000002", "7"):
         running.add(Request(Kind.TASK, ("S", "server"), CLIENT, "train", None, id=task_id))
     assert not logged(caplog, "overlap")
