@@ -134,7 +134,7 @@ def many_members(_: str) -> Iterator[Row]:
     with ExitStack() as stack:
         many, few = (_start_pool(stack, _embedded(), members) for members in (1000, 10))
         name = "CPU time of a job, 1,000 members / 10"
-        yield _cpu_ratio(name, 1.5, 6000, lambda: many.run_jobs(6000), lambda: few.run_jobs(6000), 3)
+        yield _cpu_ratio(name, 1.5, 6000, lambda: many.run_jobs(6000), lambda: few.run_jobs(6000))
 
 
 def celery(url: str) -> Iterator[Row]:

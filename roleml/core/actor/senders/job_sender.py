@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextvars
+import itertools
 import logging
+import time
 from collections.abc import Collection, Reversible
 from dataclasses import dataclass, field
 from functools import partial
@@ -28,6 +30,9 @@ logger = logging.getLogger("roleml.managers.task")
 
 #: The time without an online member after which waiting jobs are logged. At the start, none is known yet.
 STALL_WARNING_S = 3.0
+#: After this many calls, the sender lets other threads run. In a simulation, each call wakes a thread of
+#: its member. If hundreds compete for the GIL, a tiny job costs 50% more.
+CALLS_BEFORE_YIELD = 24
 
 
 @dataclass(eq=False)
@@ -87,6 +92,7 @@ class JobSender(Sender):
         self._is_stopping = self._is_closed = False
         #: the time for which jobs have waited without an online member
         self._stall: Deadline | None = None
+        self._call_numbers = itertools.count(1)
 
     def submit(self, channel: str, message: Message, session: SessionState | None) -> JobFuture:
         """Queue a job. See `WorkerPool.submit`."""
@@ -180,6 +186,8 @@ class JobSender(Sender):
             self._when_ended(task, partial(self._handle_ended_task, job, attempt, task))
         else:
             self.outlet.cancel(task)
+        if next(self._call_numbers) % CALLS_BEFORE_YIELD == 0:
+            time.sleep(0)
 
     def _cancel_tasks(self, attempts: Collection[_Attempt]) -> None:
         for attempt in attempts:
