@@ -11,6 +11,15 @@ groups:
           summary: The hub does not answer.
           description: Check the hub, its broker and the exporter, whose output names the cause.
 
+      # A paused hub answers, but none of its runs can continue.
+      - alert: RoleMLHubPaused
+        expr: roleml_hub_paused == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The hub has paused its runs.
+          description: "'roleml status' shows the reason, such as a full disk or a limit of the broker."
+
       # A site that has never joined does not count. A hub with more than 1,000 sites has only their counts, and so one
       # alert for all. If some of those are always offline, raise the 0 in the second line.
       - alert: RoleMLSiteOffline

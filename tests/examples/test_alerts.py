@@ -35,6 +35,11 @@ CASES = {
         {"roleml_hub_online": "1 1 stale"},
         {3: [], 4: ["The hub does not answer."]},
     ),
+    "a hub that is paused for long": (
+        "RoleMLHubPaused",
+        {"roleml_hub_paused": "0 1x7 0"},
+        {5: [], 6: ["The hub has paused its runs."], 9: []},
+    ),
     "one site of three": (
         "RoleMLSiteOffline",
         {
