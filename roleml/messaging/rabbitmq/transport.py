@@ -211,7 +211,8 @@ class RabbitTransport(Transport):
 
     def announce(self, state: Presence) -> None:
         if self._started:
-            self._consumer.is_in_service |= state is Presence.READY
+            if state is Presence.READY:
+                self._consumer.is_in_service = True
             self._process.monitor.announce(self.name, state.value)
 
     def is_dormant(self, address: Address) -> bool:

@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 import roleml.essentials as rml
-from roleml.core.actor.actor import mailbox_of
+from roleml.core.actor.actor import await_member_handlers, mailbox_of
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.architectures.asynchronous import BufferedServer
 from roleml.library.architectures.coordinator import Coordinator
@@ -210,6 +210,9 @@ def test_a_removed_client_registers_again_when_it_reconnects(actors: Actors) -> 
         wait_until(lambda: not fleet.members())
         transport.announce(Presence.READY)
         wait_until(lambda: fleet.members() == {"a"})
+        # The client is not really cut off, so the server's query must not come after the next disconnection.
+        await_member_handlers(fleet.server, rml.Deadline(DEADLINE_S))
+        wait_until(lambda: not fleet.unconfirmed())
     fleet.begin().result(DEADLINE_S)
     assert fleet.next_answerers() == ["a"]
 
