@@ -163,13 +163,29 @@ def _find_jam(ended: int) -> _Jam | None:
     """Return the present moment if tasks are queued, and all running ones wait in the user's code."""
     pool = shared_pool()
     limit = pool.limit
-    threads = pool.threads_before_queue()
-    frames = sys._current_frames() if threads else {}
     places = []
-    for thread in threads:
-        frame = None if thread is None else frames.get(thread.ident or 0)
+    for thread in pool.threads_before_queue():
+        frame = _frame_of(thread) if _seems_to_wait(thread) else None
         place = None if frame is None else unmarked_wait(frame)
         if place is None or is_starved(thread):
             return None
         places.append(place)
     return _Jam(min(places), limit, ended) if places else None
+
+
+def _frame_of(thread: threading.Thread | None) -> FrameType | None:
+    return None if thread is None else sys._current_frames().get(thread.ident or 0)
+
+
+def _seems_to_wait(thread: threading.Thread | None) -> bool:
+    """Return True if a thread's current line looks like a wait.
+
+    This holds its frame only for a moment. The frame of a thread that goes on would keep its variables alive,
+    and a group trainer does not share a model that seems to be kept.
+    """
+    frame = _frame_of(thread)
+    if frame is None:
+        return False
+    module, file, number = frame.f_globals.get("__name__"), frame.f_code.co_filename, frame.f_lineno or 0
+    del frame
+    return module in _WAITING_MODULES or bool(_COMPILED_WAIT.search(linecache.getline(file, number)))
