@@ -82,7 +82,8 @@ def conduct(
 
     def print_info(text: str) -> None:
         """Print a message for the user to the standard error."""
-        print(f"[info] {text}", file=sys.stderr, flush=True)  # noqa: T201
+        # one write, so that no output of a role lands before the end of the line
+        print(f"[info] {text}\n", end="", file=sys.stderr, flush=True)  # noqa: T201
 
     if experiment.commands is None:
         if ask is not None and sys.stdin.isatty() and (names := running_roles(ask(actors))):

@@ -166,6 +166,8 @@ class StartingContract:
         source = start_source(actors)
         emit(source, 0)  # before their first start
         start_listeners().stop()
+        wait_until(lambda: not source.base.has_subscribers("source", "news"))
+        wait_until(lambda: not source.base._mailbox.server._unanswered)  # their leave has the exact position
         emit(source, *range(number))
         restarted = start_listeners()
         restarted.add_role("new", Listener())
