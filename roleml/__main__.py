@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from roleml.cli.main import main
+from roleml.cli.main import run_as_program
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_as_program())

@@ -179,6 +179,15 @@ def parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command, and return its exit code: 0 done, 1 failed, 2 usage error, 130 interrupted."""
+    return _parse_and_run(arguments, may_end_process=False)
+
+
+def run_as_program() -> int:
+    """Run the command of the program `roleml`. Unlike in `main`, a slow stop ends the process."""
+    return _parse_and_run(None, may_end_process=True)
+
+
+def _parse_and_run(arguments: Sequence[str] | None, *, may_end_process: bool) -> int:
     if arguments is None:
         _open_missing_streams()
         use_utf8_streams()
@@ -188,8 +197,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             root.exit(2, root.format_help())
         options = root.parse_args(words)
         options.words_given = list(map(without_passwords, words))  # they are shown in the next steps
-        options.is_own_process = arguments is None
-        if options.is_own_process and options.command in _WITH_LONG_IMPORTS:
+        options.may_end_process = may_end_process
+        if arguments is None and options.command in _WITH_LONG_IMPORTS:
             with postponing_full_collections():
                 return _run(options)
         return _run(options)
@@ -223,4 +232,4 @@ def _run(options: argparse.Namespace) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_as_program())

@@ -97,7 +97,7 @@ def run(arguments: argparse.Namespace) -> int:
         launch = launch.changed(name=arguments.name.replace("{host}", host_name()))
     launch = replace(launch, stop_timeout_s=arguments.stop_timeout)
     require_viztracer(launch.profiling)
-    if arguments.is_own_process:
+    if arguments.may_end_process:
         stop_limit.limit_s = arguments.stop_timeout + LAST_STEPS_S
         stop_limit.watch()
     try:

@@ -216,7 +216,7 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     from roleml.runs.folder import PAGE
 
     broker, hint = _broker(arguments.broker)
-    if arguments.is_own_process:
+    if arguments.may_end_process:
         stop_limit.limit_s = STOP_STEP_S
         if experiment.workers == 1 and not experiment.has_auto_workers:  # a thread would forbid their forks
             stop_limit.watch()

@@ -292,3 +292,15 @@ def test_orphaned_workers_remove_the_temporary_folder(tmp_path):
             (folder / str(number)).touch()
         command.end_by(signal.SIGKILL)
     assert not folder.exists()
+
+
+@pytest.mark.parametrize(("entry", "has_limit"), [("main", False), ("run_as_program", True)])
+def test_a_program_that_calls_main_gets_no_limit_that_would_end_it_later(tmp_path, entry, has_limit):
+    code = (
+        "from roleml.cli import main; from roleml.shared.stop_limit import stop_limit\n"
+        f"print(main.{entry}(), stop_limit.limit_s is not None)"
+    )
+    words = "train digits --model mlp --clients 2 --rounds 1".split()
+    command = [sys.executable, "-c", code, *words]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert done.stdout.splitlines()[-1] == f"0 {has_limit}"
