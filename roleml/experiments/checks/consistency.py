@@ -100,7 +100,7 @@ class Check:
 
     @property
     def actors_with_roles(self) -> dict[str, ActorView]:
-        """The `actors`, or those of the check that knows their roles."""
+        """The actors that `adopt_roles_of` has taken, or else this check's own `actors`."""
         return self._adopted_actors or self.actors
 
     def adopt_roles_of(self, other: Check) -> None:

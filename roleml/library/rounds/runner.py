@@ -192,9 +192,8 @@ class RoundRunner:
             self.aggregation.sums.waits = self.waits and total.round.enough >= total.round.cohort.wanted
         late = LateAnswers(self.calls, late_weight, self.deadline)
         self.calls = self._pool.calls(TRAIN, key=self.next_key(), waits=self.waits)
-        self.calls.warns_of_dropped_work = (
-            False  # a client that returns may finish its first call of the round
-        )
+        # a client that returns may finish its first call of the round
+        self.calls.warns_of_dropped_work = False
         quorum = Quorum(total, self._pool, self.calls, late, self.deadline)
         quorum.has_reserves = self.rotation is not None
         quorum.fewest_updates = self._fewest_updates

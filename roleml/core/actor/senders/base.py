@@ -184,7 +184,7 @@ class Sender(ABC):
     def _pause(self, member: RoleInstanceID) -> None:
         """Suspend a member until there is news of it, or it confirms that it is in service. Needs the lock.
 
-        News usually follows within a moment. There is none if only its role has ended, or is about to start.
+        News usually follows within a moment. No news comes if only its role has ended, or is about to start.
         """
         pause = self._pauses.setdefault(member, _Pause())
         if not pause.is_active:
