@@ -131,14 +131,19 @@ def hub_families(overview: Overview) -> Iterator[Metric]:
     yield _last_failure(overview.runs)
 
 
+def _count_by_state(name: str, description: str, states: Sequence[str], numbers: Counter[str]) -> Metric:
+    """Return a gauge with a series for each state, even if its number is 0."""
+    family = GaugeMetricFamily(name, description, labels=["state"])
+    for state in states:
+        family.add_metric([state], numbers[state])
+    return family
+
+
 def _site_counts(sites: Sequence[DeviceView]) -> Iterator[Metric]:
     numbers = Counter(site.state for site in sites)
-    by_state = GaugeMetricFamily(
-        "roleml_hub_sites", "Sites in each state. An invited site has never joined.", labels=["state"]
+    yield _count_by_state(
+        "roleml_hub_sites", "Sites in each state. An invited site has never joined.", _SITE_STATES, numbers
     )
-    for state in _SITE_STATES:
-        by_state.add_metric([state], numbers[state])
-    yield by_state
     yield GaugeMetricFamily(
         "roleml_hub_sites_online",
         "Sites that are free, busy or paused.",
@@ -166,12 +171,12 @@ def _site_series(sites: Sequence[DeviceView]) -> Iterator[Metric]:
 
 def _run_counts(runs: Sequence[RunView]) -> Iterator[Metric]:
     numbers = Counter(run.state for run in runs)
-    by_state = GaugeMetricFamily(
-        "roleml_hub_runs", "Runs in each state, without those that the hub has archived.", labels=["state"]
+    yield _count_by_state(
+        "roleml_hub_runs",
+        "Runs in each state, without those that the hub has archived.",
+        _RUN_STATES,
+        numbers,
     )
-    for state in _RUN_STATES:
-        by_state.add_metric([state], numbers[state])
-    yield by_state
     yield GaugeMetricFamily(
         "roleml_hub_models_held_back",
         "Runs whose models the hub has held back, without those that it has archived.",
