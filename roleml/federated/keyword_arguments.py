@@ -191,6 +191,8 @@ class TrainKeywords(TypedDict, total=False):
     """a column that marks known anomalies with 1; it is never an input, and the test reports the AUC."""
     anomaly_quantile: Number | None
     """the quantile of a client's validation scores above which it flags an anomaly; by default 0.99."""
+    threshold_without_anomalies: bool | None
+    """measure the threshold without the samples that contain a row which 'anomalies' marks."""
     calibrate: Literal["client", "series"] | None
     """whether each client or each series has its own scales and anomaly threshold; by default each
     client."""

@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.core.advisories import OptionalSearch
+from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.series.window_source import WindowSource
 from roleml.library.data.series_data import SeriesData
@@ -48,7 +49,7 @@ class SeriesFiles:
             if self._data.schema.reconstructs:
                 calibrations = self._calibrate()
                 write_calibrations(self._folder, calibrations)
-                return _threshold_lines(calibrations)
+                return _threshold_lines(calibrations, self._data.options)
             if self._data.schema.horizon and has_scores(self._model):
                 with OptionalSearch("the forecasts of the test set", "the report does not plot them"):
                     write_forecast_examples(self._folder, self._forecast_examples())
@@ -136,7 +137,7 @@ def _latest_without_overlap(ends: Array, horizon: int) -> Array:
     return ends[chosen[::-1]]
 
 
-def _threshold_lines(calibrations: dict[str, Calibration]) -> list[Line]:
+def _threshold_lines(calibrations: dict[str, Calibration], options: DataOptions) -> list[Line]:
     """Return a note that states the clients' thresholds, if they have any."""
     stated = [calibrations[OWN]] if OWN in calibrations else list(calibrations.values())
     has_series = any(each.series for each in stated)
@@ -151,6 +152,8 @@ def _threshold_lines(calibrations: dict[str, Calibration]) -> list[Line]:
         owner = "each series' own"
     splits = " or ".join(sorted({"training" if each.split == "train" else each.split for each in stated}))
     origin = f"the {stated[0].quantile:g} quantile of {owner} {splits} scores"
+    if options.threshold_without_anomalies:
+        origin += " without marked rows"
     text = f"a sample is an anomaly if its score (the mean squared reconstruction error) exceeds {amount}"
     if " to " in amount:
         text += f", depending on the {'series' if has_series else 'client'}"

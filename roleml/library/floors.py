@@ -108,6 +108,11 @@ def floors() -> Floors:
     return _read(os.environ.get(FLOORS, ""))
 
 
+def is_at_site() -> bool:
+    """Return True in a process of a submitted run, whether or not its site has rules."""
+    return floors().active or bool(os.environ.get(SUBMITTED))
+
+
 def impose(given: Floors, file: Path) -> None:
     """Make floors hold in this process and its children, with a file that only this process writes."""
     file.write_text(json.dumps(asdict(given)), encoding="utf-8")

@@ -30,6 +30,8 @@ from roleml.library.prediction.ended_alarms import (
 from roleml.runs.folder import CALIBRATION
 from roleml.runs.newest_model import newest_model_in
 from tests.broker.fixtures import vhost_on
+from tests.federated.test_marked_thresholds import OPTION, RAISED, normal_ends, threshold_of, with_fault
+from tests.federated.test_series_scores import TEST, VALIDATION, pump
 from tests.hub.world import world_on, write
 
 VALID = {"temp": [-40, 125]}
@@ -234,3 +236,47 @@ def test_a_night_that_silences_an_alarm_is_told_to_the_owner(
         wait_for_model(2)
         assert flagged_and_warned() == (1, False)
         assert json.loads((newest_model_in(model) / ENDED_ALARMS).read_text())["format"] == 1
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_only_the_owner_learns_that_a_few_marked_rows_raise_a_delivered_threshold(
+    broker_node: Any, tmp_path: Path, capsys: Any
+) -> None:
+    def deliver(number: int, *settings: str) -> Any:
+        assert main(["submit", str(file), "--broker", world.urls["alice"], "--watch", *settings]) == 0
+        newest = model / "newest.txt"
+        world.until(lambda: newest.exists() and f"run-{number}-" in newest.read_text())
+        return federated.load(model)
+
+    table = with_fault(pump(0), [360, 361])
+    table.to_csv(tmp_path / "north.csv", index=False)
+    model = tmp_path / "roleml-north/delivered/alice/wear"
+    training = {
+        "model": "mlp",
+        "data": "log",
+        "target": False,
+        "window": 5,
+        "anomalies": "fault",
+        "rounds": 1,
+    }
+    file = write(tmp_path / "nightly.yaml", {"federated": training, "fleet": {"deliver_as": "wear"}})
+    with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, tmp_path, ["north"]) as world:
+        world.configure("north", data={"log": "north.csv"}, min_count=5)
+        world.start_all("hub", "north")
+        threshold, expected = threshold_of(deliver(2), table, list(range(VALIDATION, TEST)))
+        assert threshold == expected
+        assert world.log("north").count(RAISED) == 2, "from the training, and from the delivery"
+
+        normal = normal_ends(table, range(VALIDATION, TEST))
+        threshold, expected = threshold_of(deliver(4, "--set", f"{OPTION}=true"), table, normal)
+        assert threshold == expected
+        assert world.log("north").count(RAISED) == 2
+        assert RAISED not in world.log("hub") + "".join(capsys.readouterr())
+    at_hub = [
+        each
+        for each in tmp_path.rglob("*")
+        if each.is_file() and "north" not in str(each.relative_to(tmp_path))
+    ]
+    assert at_hub
+    assert not [each for each in at_hub if RAISED.encode() in each.read_bytes()]

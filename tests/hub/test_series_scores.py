@@ -27,6 +27,7 @@ from roleml.library.scoring.series_terms import (
 from roleml.library.trainers.local_testing import LocalTester
 from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.result_lines import as_table
+from tests.federated.test_marked_thresholds import OPTION, RAISED, with_fault
 from tests.federated.test_series_scores import (
     PERIODS,
     ROWS,
@@ -189,6 +190,24 @@ def test_each_calibrated_series_of_a_site_flags_at_its_own_threshold(sites_with:
     for mark, group in enumerate(["normal", "marked"]):
         share = np.mean([flags[mark] for flags in by_machine])
         assert night.run.returned[f"clients.test_flagged.{group}"] == pytest.approx(share)
+
+
+@pytest.mark.parametrize("marked_rows", [4, 5])
+def test_runs_with_and_without_marked_rows_in_the_threshold_differ_only_by_enough_of_them(
+    sites_with: Any, marked_rows: int, capsys: Any, caplog: Any
+) -> None:
+    tables = {name: with_fault(table, range(360, 360 + marked_rows)) for name, table in PUMPS.items()}
+    nights = sites_with(tables, is_secure=True)
+    shares = []
+    for options in ({}, {OPTION: True}):
+        night = nights.run(DETECTION | options, {"min_count": 5}, deliver_if=None)
+        shares.append({name: each for name, each in night.run.returned.items() if "flagged" in name})
+        to_owner = [line for line in capsys.readouterr().err.splitlines() if RAISED in line]
+        assert bool(to_owner) == (not options)
+        assert all(line.startswith(floors.OWNER_WARNING) for line in to_owner)
+        assert RAISED not in repr(night.seen.sent)
+    assert "clients.test_flagged.marked" in shares[0]
+    assert (shares[0] == shares[1]) == (marked_rows < 5)
 
 
 @pytest.mark.parametrize("marks", [[], [0, 1, 0]], ids=["none", "too few"])

@@ -158,12 +158,16 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
         {"data": "s.csv", "target": False, "reconstruct": True, "anomalies": "odd", "anomaly_quantile": 0.9},
     ),
     ("calibrate", {"data": "s.csv", "target": False, "window": 3, "series": "file", "calibrate": "series"}),
+    (
+        "threshold_without_anomalies",
+        {"data": "s.csv", "target": False, "anomalies": "odd", "threshold_without_anomalies": True},
+    ),
     ("deliver_as", {"fleet": {"deliver_as": "wear"}}),
     ("open runs", {"per_round": 2, "fleet": {"open": True}}),
     ("open runs", {"per_round": 2, "fleet": {"open": True, "draw_seed": -1}}),  # only the hub needs the key
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = set()
+UNRELEASED = {"threshold_without_anomalies"}
 RELEASE_1_2_0 = "5f2fac48"
 #: the features of `REFUSED` that 1.2.0 lacks
 NEW_IN_1_3_0 = {"resample", "latest", "bad_lines", "calibrate", "personalize_copy", "reset_optimizer"}

@@ -13,6 +13,7 @@ from roleml.library.data.common.strings import key_of, some, without
 from roleml.library.data.data import Data
 from roleml.library.data.divided_data import outlier_warnings
 from roleml.library.data.in_python.item_sources import ItemSource
+from roleml.library.data.series_data import SeriesData
 from roleml.library.data.tables.renaming import UNKNOWN_COLUMNS
 from roleml.library.data.tables.table_source import TableSource, table_behind
 from roleml.library.data.tables.valid_ranges import columns_with_invalid_scale
@@ -43,6 +44,8 @@ def input_warnings(plan: Plan, data: Data | None) -> list[str]:
         warnings += _idle_client_warnings(data)
         if "batch_size" not in plan.given:
             warnings += data.loader_notes
+        if isinstance(data, SeriesData):
+            warnings += data.threshold_warnings
     warnings += _stacking_warnings(plan, data)
     hidden_labels = hidden_labels_warning(plan, data)
     return [*warnings, hidden_labels] if hidden_labels else warnings

@@ -22,6 +22,7 @@ from roleml.hub.common.untrusted_files import read_beginning
 from roleml.hub.execution.job import Job
 from roleml.hub.execution.sandbox.readiness import CANNOT_START, sandbox_obstacle
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.floors import OWNER_WARNING
 from roleml.library.prediction.ended_alarms import ENDED_ALARMS, recently_ended_alarms, write_ended_alarms
 from roleml.runs.folder import CALIBRATION
 from roleml.runs.newest_model import TRUSTED_CODE
@@ -96,7 +97,9 @@ class Calibrating:
                 )
                 module = "roleml.hub.at_site.calibration_process"
                 has_worked, output = run_without_broker(module, job, folder, self._login_files)
-                if not has_worked:
+                if has_worked:
+                    _log_owner_warnings(output)
+                else:
                     if not (folder / CALIBRATION).exists():
                         raise ValueError(output)
                     text = f"the alarms of run {run.number} of {run.owner} cannot be compared: {output}"
@@ -106,6 +109,13 @@ class Calibrating:
             self.result.set_result(texts)
         except Exception as error:  # noqa: BLE001  # the thread ends here, and the receiver reports it
             self.result.set_exception(error)
+
+
+def _log_owner_warnings(output: str) -> None:
+    """Copy the lines of `warn_owner` from the output of the process to the site's own log."""
+    for line in output.splitlines():
+        if line.startswith(OWNER_WARNING):
+            logger.warning("%s", printable(line))
 
 
 def _copy_inputs(draft: Path, trusted_code: Mapping[str, bytes] | None, folder: Path) -> None:

@@ -75,6 +75,9 @@ def needed_features(
         "windows": any(options.get("window") for options in readings_in(roles)),
         **{name: any(name in options for options in readings_in(roles)) for name in LOG_OPTIONS},
         "calibrate": any(options.get("calibrate") for options in readings_in(roles)),
+        "threshold_without_anomalies": any(
+            options.get("threshold_without_anomalies") is not None for options in readings_in(roles)
+        ),
         "learning without labels": any(map(_learns_without_labels, roles)),
         "nesterov": _sets_nesterov_of_fedavgm(config),
         "weights": has_weights,

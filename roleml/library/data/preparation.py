@@ -51,6 +51,8 @@ class Preparation:
     stored_reader: str = ""
     #: the steps between the rows of the training's series. Sites do not send theirs.
     usual_steps: UsualSteps | None = None
+    #: after `threshold_without_anomalies`, the column whose marks the threshold of a reference leaves out too
+    marks_column: str | None = None
 
     def apply_reader(self, samples: Any) -> Any:
         """Return the result of the training's `reader` for a path, and any other samples as they are.
@@ -171,7 +173,8 @@ class Preparation:
         options = replace(
             self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
         )
-        return replace(options, group=None, time_column=None, reader=None, anomalies=None, latest=None)
+        options = replace(options, anomalies=None, threshold_without_anomalies=None)
+        return replace(options, group=None, time_column=None, reader=None, latest=None)
 
     def for_parsed_columns(self) -> Preparation:
         """Return a preparation for columns with their names after `rename`, and with 0.5 in place of 50%."""

@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.core.advisories import OptionalSearch
 from roleml.library.data.batching.batches import Share
 from roleml.library.data.common.batch_transform import BatchTransform
 from roleml.library.data.common.options import PARTS, DataOptions
@@ -34,6 +35,12 @@ from roleml.library.data.series.reconstruction import (
 )
 from roleml.library.data.series.schemas import series_schema
 from roleml.library.data.series.seasonal import SeasonalWindows
+from roleml.library.data.series.threshold_samples import (
+    MarkedRows,
+    ThresholdSamples,
+    choose_split,
+    raised_threshold_warning,
+)
 from roleml.library.data.series.timeline import count_disjoint_windows, spans
 from roleml.library.data.series.usual_steps import UsualSteps
 from roleml.library.data.series.window_source import NamedSeries, WindowSource, places_in_files
@@ -43,7 +50,7 @@ from roleml.library.data.splits.sample_hashes import checksum
 from roleml.library.data.splits.site_rules import counted_indices
 from roleml.library.data.splits.targets import Targets
 from roleml.library.data.tables.table_source import TableSource
-from roleml.library.floors import floors
+from roleml.library.floors import floors, is_at_site, warn_owner
 
 
 def divide(name: str, source: Source, options: DataOptions, stored_parts: Mapping[str, Any] | None) -> Data:
@@ -169,6 +176,8 @@ class SeriesData(Data):
         if part == "train" and self.options.window and site.least_rows > 1:
             length = self.options.window + (self.options.horizon or 0)
             site.require_disjoint_windows(count_disjoint_windows(share.indices, length, site.least_rows))
+        if part == "train":
+            self.warn_site_of_raised_threshold()
         share.take_inputs = encoding_rows_once(share.take_inputs, share.indices)
         return share
 
@@ -383,3 +392,49 @@ class SeriesData(Data):
         if not self.clients:
             return self.own_reader(part, None)
         return ScaledByOwner(self._owners, partial(self.own_reader, part), self.schema.shape)
+
+    # The samples of the thresholds
+
+    def threshold_samples(
+        self, client: int | None, series: str | None, *, leaves_site: bool = False
+    ) -> ThresholdSamples:
+        """Return the samples whose scores give the threshold of a client or its series, or of all with None.
+
+        `leaves_site` is True if the hub gets a result that depends on that threshold.
+        """
+        validation = self.of_series(self.indices("validation", client), series)
+        training = self.of_series(self.indices("train", client), series)
+        if self.options.threshold_without_anomalies:
+            return self._marked_rows.choose_normal(validation, training, leaves_site=leaves_site)
+        return choose_split(validation, training)
+
+    def trained_series(self, client: int | None) -> list[str]:
+        """Return the names of those `calibrated_series` that have training samples of a client, or of any."""
+        assert self.calibrated_series is not None
+        names, numbers = self.calibrated_series
+        return [names[number] for number in np.unique(numbers[self.indices("train", client)]).tolist()]
+
+    @cached_property
+    def _marked_rows(self) -> MarkedRows:
+        assert self.marks is not None
+        return MarkedRows(self.source, self.marks)
+
+    @cached_property
+    def threshold_warnings(self) -> list[str]:
+        """A warning if marked rows count for the threshold of any client or series, or else none."""
+        if self.marks is None or 1 not in self.marks:
+            return []
+        with OptionalSearch("the samples of the threshold for marked rows"):
+            for client in range(len(self.clients)) if self.clients else [None]:
+                for series in [None] if self.calibrated_series is None else self.trained_series(client):
+                    split, indices = self.threshold_samples(client, series)
+                    if self._marked_rows.are_in_sample[indices].any():
+                        has_option = bool(self.options.threshold_without_anomalies)
+                        return [raised_threshold_warning(split, has_option=has_option)]
+        return []
+
+    def warn_site_of_raised_threshold(self) -> None:
+        """At a site, write the `threshold_warnings` to its own log. Elsewhere, do nothing."""
+        if is_at_site():
+            for warning in self.threshold_warnings:
+                warn_owner(warning)

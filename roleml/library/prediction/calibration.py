@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -57,14 +58,18 @@ class Calibration:
         vars(self).update({"series": {}, **state})  # the pickles of 1.2.0 lack that field
 
     @staticmethod
-    def measure(model: Any, data: SeriesData, client: int | None = None) -> Calibration:
-        """Measure a client's samples, or all with None. Without a validation set, use the training set."""
+    def measure(
+        model: Any, data: SeriesData, client: int | None = None, *, leaves_site: bool = False
+    ) -> Calibration:
+        """Measure a client's samples, or all with None. Without a validation set, use the training set.
+
+        `leaves_site` is True if the hub gets a result that depends on the threshold, such as counts of flags.
+        """
+        data.warn_site_of_raised_threshold()
+        measure_one = partial(Calibration._measure_one, model, data, client, leaves_site=leaves_site)
         if data.calibrated_series is None:
-            return Calibration._measure_one(model, data, client, None)
-        names, numbers = data.calibrated_series
-        trained = [names[number] for number in np.unique(numbers[data.indices("train", client)]).tolist()]
-        by_series = {name: Calibration._measure_one(model, data, client, name) for name in trained}
-        return Calibration.of_several(by_series)
+            return measure_one(None)
+        return Calibration.of_several({name: measure_one(name) for name in data.trained_series(client)})
 
     @staticmethod
     def of_several(by_series: Mapping[str, Calibration]) -> Calibration:
@@ -74,12 +79,10 @@ class Calibration:
         return Calibration({}, None, first.quantile, samples, first.split, series=by_series)
 
     @staticmethod
-    def _measure_one(model: Any, data: SeriesData, client: int | None, series: str | None) -> Calibration:
-        split = "validation"
-        indices = data.of_series(data.indices(split, client), series)
-        if not len(indices):
-            split = "train"
-            indices = data.of_series(data.indices(split, client), series)
+    def _measure_one(
+        model: Any, data: SeriesData, client: int | None, series: str | None, *, leaves_site: bool
+    ) -> Calibration:
+        split, indices = data.threshold_samples(client, series, leaves_site=leaves_site)
         quantile = data.options.anomaly_quantile or DEFAULT_QUANTILE
         threshold = None
         if has_scores(model):

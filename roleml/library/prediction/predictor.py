@@ -21,7 +21,7 @@ from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import read
 from roleml.library.data.in_python.data_modules import samples_to_predict
 from roleml.library.data.in_python.dataset_items import new_batches
-from roleml.library.data.preparation import Preparation
+from roleml.library.data.preparation import Preparation, has_column
 from roleml.library.data.series.new_rows import with_latest
 from roleml.library.data.series.reconstruction import anomaly_scores
 from roleml.library.data.series_data import SeriesData
@@ -252,9 +252,14 @@ class Predictor:
         if options.series is not None:
             options = replace(options, calibrate=preparation.options.calibrate)
         data = read(rows, **vars(options))
+        if preparation.marks_column and has_column(data.source, preparation.marks_column):
+            options = replace(options, anomalies=preparation.marks_column, threshold_without_anomalies=True)
+            data = read(rows, **vars(options))
         assert isinstance(data, SeriesData)
         if data.lacking_columns:
             raise ValueError(data.lacking_columns)
+        for warning in data.threshold_warnings:
+            logger.warning("%s", warning)
         measured = self.measure_calibration(data)
         if options.series == "file" and len(measured.series) == 1:  # later rows are in other files
             measured = measured.for_series(None)

@@ -99,6 +99,8 @@ def predictor_description(
         return None
     if not schema.classes:
         found["keeps_shares"] = True
+    if given.get("threshold_without_anomalies"):
+        found["marks_column"] = given["anomalies"]
     return {**found, "options": stored_data_options(given), "schema": schema.to_dict(), "of_files": of_files}
 
 
@@ -137,9 +139,9 @@ def _preparation(description: Mapping[str, Any], options: Mapping[str, Any]) -> 
     reading = DataOptions(**(stored_data_options(description["options"]) | dict(options)))
     reader = str(value_at(description, "short_form", "federated", "reader") or "")
     steps = UsualSteps(**description["step"]) if "step" in description else None
-    return Preparation(
-        Schema.of(description["schema"]), reading, description["of_files"], styles, reader, steps
-    )
+    schema = Schema.of(description["schema"])
+    marks_column = description.get("marks_column")
+    return Preparation(schema, reading, description["of_files"], styles, reader, steps, marks_column)
 
 
 def _takes_whole_numbers(description: Mapping[str, Any]) -> bool:

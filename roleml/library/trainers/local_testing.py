@@ -143,7 +143,8 @@ class LocalTester:
             if data.schema.reconstructs and within_sum.get():
                 model = self._get_model()
                 with as_client(self._role, test_set):
-                    return flag_terms(model, data, Calibration.measure(model, data, client), client)
+                    calibration = Calibration.measure(model, data, client, leaves_site=True)
+                    return flag_terms(model, data, calibration, client)
         return {}
 
 

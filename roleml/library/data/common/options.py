@@ -206,6 +206,13 @@ class ReadOptions:
             maximum=1,
         ),
     ] = None
+    threshold_without_anomalies: Annotated[
+        bool | None,
+        Option(
+            "measure the threshold without the samples that contain a row which 'anomalies' marks",
+            group=HelpGroup.SERIES,
+        ),
+    ] = None
     calibrate: Annotated[
         Literal["client", "series"] | None,
         Option(

@@ -10,7 +10,13 @@ from roleml.shared.errors import option_error
 #: the options that decide which windows a table has
 WINDOW_OPTIONS = ("window", "horizon", "stride", "series", "resample", "latest")
 #: the options for learning without labels
-_ANOMALY_OPTIONS = ("reconstruct", "anomalies", "anomaly_quantile", "calibrate")
+_ANOMALY_OPTIONS = (
+    "reconstruct",
+    "anomalies",
+    "anomaly_quantile",
+    "threshold_without_anomalies",
+    "calibrate",
+)
 SERIES_OPTIONS = frozenset((*WINDOW_OPTIONS, *_ANOMALY_OPTIONS))
 
 
@@ -24,6 +30,10 @@ def check_series_options(options: DataOptions) -> None:
             raise option_error(name, "is for learning without labels; write 'target: false', or remove it")
         if getattr(options, name) and options.reconstruct is False:
             raise option_error(name, "has no effect with 'reconstruct: false'; remove one of them")
+    if options.threshold_without_anomalies and not options.anomalies:
+        raise option_error(
+            "threshold_without_anomalies", "needs a column that marks known anomalies; name it as 'anomalies'"
+        )
     if options.window:
         _check_windows(options)
     if options.calibrate not in (None, "client"):

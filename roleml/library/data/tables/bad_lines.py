@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import compress
@@ -15,7 +14,7 @@ from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.tables.grid import Chunk, Grid, Selection
 from roleml.library.data.tables.log_times import LogTimes, TimeParser, find_time_column
 from roleml.library.data.tables.text_file import BAD_LINE_SHARE, FEW_BAD_LINES, are_few_lines
-from roleml.library.floors import SUBMITTED, floors, warn_owner
+from roleml.library.floors import floors, is_at_site, warn_owner
 from roleml.shared.units import counted
 
 
@@ -86,7 +85,7 @@ def _require_few_bad_lines(scan: ScannedRows) -> None:
     if are_few_lines(count, len(scan) if has_changed else len(scan) + scan.grid.rows_before):
         return
     found = f"more than {BAD_LINE_SHARE:.0%} of the lines of {scan.grid.name}"
-    if not _is_at_site():
+    if not is_at_site():
         first = scan.lines[scan.is_bad][0]
         found = f"{count:,} of the {len(scan):,} lines read from {scan.grid.name}, from line {first} on,"
     raise ValueError(
@@ -130,11 +129,7 @@ def _report_bad_lines(scan: ScannedRows) -> None:
     text = f"skipped {counted(len(lines), 'bad line')} ({'the first is ' * (len(lines) > 1)}line {lines[0]})"
     if floors().min_count > 1 and (scan.is_bad & scan.is_readable).any():
         text += ", and some neighbouring rows for the rule 'min_count'"
-    if _is_at_site():
+    if is_at_site():
         warn_owner(f"{scan.grid.name}: {text}")
     else:
         scan.grid.note(text)
-
-
-def _is_at_site() -> bool:
-    return floors().active or bool(os.environ.get(SUBMITTED))

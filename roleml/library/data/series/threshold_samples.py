@@ -1,0 +1,86 @@
+"""The samples whose scores give an anomaly threshold, and the option `threshold_without_anomalies`."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from roleml.library.data.common.reader_tools import Array
+from roleml.library.data.series.timeline import covered_positions
+from roleml.library.data.series.window_source import WindowSource
+from roleml.library.data.tables.table_source import TableSource
+from roleml.library.floors import floors, warn_owner
+
+
+class ThresholdSamples(NamedTuple):
+    """The samples of one client or series in a split."""
+
+    split: str
+    indices: Array
+
+
+def choose_split(validation: Array, training: Array) -> ThresholdSamples:
+    """Return the validation samples, or the training samples if there are none."""
+    if len(validation):
+        return ThresholdSamples("validation", validation)
+    return ThresholdSamples("train", training)
+
+
+class MarkedRows:
+    """The rows that the column of `anomalies` marks, and the samples that contain them."""
+
+    def __init__(self, source: TableSource, marks: Array) -> None:
+        """`marks` are the `read_marks` of all samples of the `source`."""
+        self._is_marked = marks == 1
+        self._window = 1
+        has_marked_value = self._is_marked.copy()
+        if isinstance(source, WindowSource):
+            self._window = source.window
+            for donors in source.sorted_rows.donors.values():  # a missing value repeats an earlier one
+                has_marked_value |= self._is_marked[donors]
+        marked_so_far = np.cumsum(has_marked_value)
+        marked_before_window = np.pad(marked_so_far, (self._window, 0))[: len(marks)]
+        #: True for each sample that has a marked row, or a value that is carried forward from one
+        self.are_in_sample = marked_so_far > marked_before_window
+
+    def choose_normal(self, validation: Array, training: Array, *, leaves_site: bool) -> ThresholdSamples:
+        """Do as `choose_split`, among the samples without a marked row. If there are none, all count.
+
+        `leaves_site` is True if the hub gets a result that depends on the threshold. Then all samples count
+        if a comparison with a run without the option would reveal fewer rows than a site's `min_count`.
+        """
+        usual = choose_split(validation, training)
+        normal = choose_split(self._without_marked(validation), self._without_marked(training))
+        if not len(normal.indices):
+            return usual
+        filtered = [validation] if normal.split == "validation" else [validation, training]
+        if leaves_site and any(map(self._has_small_group, filtered)):
+            warn_owner(
+                "the rule 'min_count' keeps a few marked rows in the threshold by which the test counts "
+                "flags; the threshold that this site stores leaves them out"
+            )
+            return usual
+        return normal
+
+    def _without_marked(self, indices: Array) -> Array:
+        return np.asarray(indices[~self.are_in_sample[indices]])
+
+    def _has_small_group(self, indices: Array) -> bool:
+        """Return True if samples have marked rows, and these rows or either kind of sample are too few."""
+        least = floors().least_rows
+        marked_samples = np.count_nonzero(self.are_in_sample[indices])
+        if least == 1 or not marked_samples:
+            return False
+        normal_samples = len(indices) - marked_samples
+        marked_rows = np.count_nonzero(self._is_marked[covered_positions(indices, self._window)])
+        return bool(min(marked_rows, marked_samples) < least or 0 < normal_samples < least)
+
+
+def raised_threshold_warning(split: str, *, has_option: bool) -> str:
+    """Return the warning that marked rows are among the threshold's samples, which belong to this `split`."""
+    rows = "training" if split == "train" else split
+    finding = f"the marked anomalies in the {rows} rows raise the threshold, so later faults may be missed"
+    if has_option:
+        return f"{finding}; a client or series has no sample without a marked row, so add normal rows"
+    return f"{finding}; write 'threshold_without_anomalies: true' to leave them out"
