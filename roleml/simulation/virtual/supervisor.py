@@ -197,7 +197,7 @@ class Supervisor:
             error = self._error or _blocked_error(stall, frame)
         else:
             return
-        if error is None:  # compiled code has kept the handler of SIGTERM from running
+        if error is None or isinstance(error, KeyboardInterrupt):  # SIGTERM, whether or not its handler ran
             os._exit(128 + signal.SIGTERM)
         with suppress(OSError):  # the caller has left
             self._send_last_error(error)
