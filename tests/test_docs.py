@@ -275,7 +275,7 @@ def commands_of(page: Path) -> list[list[str]]:
     plain = [re.sub(r'eval "\$\((.*)\)"', r"\1", line) for line in command_lines(page)]
     plain = [line.replace("$ROLEML_BROKER", "amqp://host") for line in plain]
     parts = [part for line in plain for part in line.split(" && ")]
-    return [shlex.split(re.sub(r" [<>] .*", "", part)) for part in parts]
+    return [shlex.split(re.sub(r" [<>|] .*", "", part)) for part in parts]
 
 
 def test_every_command_in_the_manual_is_valid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -217,7 +217,9 @@ class Preparation:
         if not self.schema.window:
             return self._read_rows(samples, options)
         read = cast(Callable[[DataOptions], WindowSource], partial(self._read_rows, samples))
-        return read_new_windows(read, options, count, self.usual_steps)
+        return read_new_windows(
+            read, options, count, self.usual_steps, finds_anomalies=self.schema.reconstructs
+        )
 
     def _read_rows(self, samples: Any, options: DataOptions) -> TableSource:
         """Read a table for a model of windows or of reconstruction. Raise ValueError if it does not fit."""

@@ -108,13 +108,17 @@ def asked_positions(windows: WindowSource, span: slice, count: int, step: float 
 
 
 def read_far_enough(
-    read: Callable[[int], WindowSource], count: int, step_of: Callable[[WindowSource], float | None]
+    read: Callable[[int], WindowSource],
+    count: int,
+    step_of: Callable[[WindowSource], float | None],
+    least_steps: int,
 ) -> WindowSource:
     """Read as many of the latest rows as the windows of `count` answers need.
 
     Args:
         read: reads so many of the latest rows of each log.
         step_of: returns the length of a source's steps, or None without `resample`.
+        least_steps: with `resample`, read at least so many steps with readings, even for a short window.
     """
     readings = count + MIN_LINES_READ
     while True:
@@ -122,9 +126,17 @@ def read_far_enough(
         asked = [
             (span, asked_positions(windows, span, count, step_of(windows))) for span in spans(windows.series)
         ]
-        if not any(_needs_earlier_rows(windows, span, each) for span, each in asked):
+        lacks_steps = any(_lacks_steps(windows, span, least_steps) for span, _ in asked)
+        if not lacks_steps and not any(_needs_earlier_rows(windows, span, each) for span, each in asked):
             return windows
         readings *= 4
+
+
+def _lacks_steps(windows: WindowSource, span: slice, least_steps: int) -> bool:
+    """Return True if fewer steps with readings were read, although the log has earlier rows."""
+    if windows.is_empty is None or not has_earlier_rows(windows, span):
+        return False
+    return int(np.count_nonzero(~windows.is_empty[span])) < least_steps
 
 
 def _needs_earlier_rows(windows: WindowSource, span: slice, asked: slice) -> bool:

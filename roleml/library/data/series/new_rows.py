@@ -17,7 +17,7 @@ import numpy as np
 
 from roleml.core.advisories import advisory
 from roleml.library.data.common.options import DataOptions
-from roleml.library.data.common.reader_tools import LEFT_OUT
+from roleml.library.data.common.reader_tools import LEFT_OUT, Array
 from roleml.library.data.common.strings import some
 from roleml.library.data.series import latest
 from roleml.library.data.series.breaks import explain_continuing_file, explain_last_break, is_in_written_order
@@ -30,6 +30,11 @@ from roleml.shared.errors import option_error
 from roleml.shared.units import counted
 
 logger = logging.getLogger("roleml.data")
+
+#: The last step of `resample` is compared with up to so many earlier steps that have readings.
+_COMPARED_STEPS = 10
+#: The comparison needs a step between the last one and the first one, whose beginning may not have been read.
+_LEAST_STEPS_READ = 3
 
 
 @dataclass(frozen=True)
@@ -52,7 +57,12 @@ def with_latest(samples: Any, count: object, *, has_windows: bool) -> Any:
 
 
 def read_new_windows(
-    read: Callable[[DataOptions], WindowSource], options: DataOptions, count: int, trained: UsualSteps | None
+    read: Callable[[DataOptions], WindowSource],
+    options: DataOptions,
+    count: int,
+    trained: UsualSteps | None,
+    *,
+    finds_anomalies: bool,
 ) -> WindowSource:
     """Return the windows that get an answer, and log why the latest answer of a series may be wrong.
 
@@ -60,13 +70,17 @@ def read_new_windows(
         read: reads the new rows with some options.
         count: the number of latest rows or steps that need an answer, or 0 for all.
         trained: the steps of the training's series, if they are known.
+        finds_anomalies: True for a model of reconstruction.
 
     Raises:
         ValueError: the rows have no whole window.
     """
     step_of = partial(_grid_step, options=options)
     if count:
-        windows = latest.read_far_enough(lambda rows: read(replace(options, latest=rows)), count, step_of)
+        least_steps = _LEAST_STEPS_READ if finds_anomalies else 0
+        windows = latest.read_far_enough(
+            lambda rows: read(replace(options, latest=rows)), count, step_of, least_steps
+        )
     else:
         windows = read(options)
     steps = find_breaks(windows, options)
@@ -83,7 +97,7 @@ def read_new_windows(
     names_by_warning = defaultdict(list)
     names = windows.series_names(np.flatnonzero(windows.is_first))
     for name, span, positions in zip(names, series, asked, strict=True):
-        check = _SeriesCheck(windows, steps, span, positions, is_for_latest=bool(count))
+        check = _SeriesCheck(windows, steps, span, positions, count, finds_anomalies)
         for warning in check.warnings(trained):
             names_by_warning[warning].append(name)
     for warning, affected in names_by_warning.items():
@@ -119,12 +133,14 @@ class _SeriesCheck:
     #: the positions of the series, and those among them that should get an answer
     span: slice
     asked: slice
-    is_for_latest: bool
+    #: the number of latest rows or steps that need an answer, or 0 for all
+    count: int
+    finds_anomalies: bool
 
     @advisory("the latest answers")
     def warnings(self, trained: UsualSteps | None) -> Iterator[str]:
         answered = self.asked.start + np.flatnonzero(self.windows.parts[self.asked] != LEFT_OUT)
-        if not len(answered) and not self.is_for_latest:  # another warning names the series
+        if not len(answered) and not self.count:  # another warning names the series
             return
         last_answer = int(answered[-1]) if len(answered) else None
         yield from self._age_warnings(last_answer)
@@ -135,6 +151,7 @@ class _SeriesCheck:
         yield from self._step_warnings(window, trained)
         yield from self._overlap_warnings(window)
         yield from self._column_warnings(window)
+        yield from self._unfinished_step_warnings(last_answer)
 
     def _age_warnings(self, last_answer: int | None) -> Iterator[str]:
         """Yield a warning if the last row of the series gets no answer."""
@@ -214,3 +231,31 @@ class _SeriesCheck:
                 f"{some(map(repr, unknown))} had no reading for more than {latest.LOOK_BACK_WINDOWS} "
                 "windows, so the answers may differ from those for the whole file"
             )
+
+    def _unfinished_step_warnings(self, last_answer: int) -> Iterator[str]:
+        """Yield a warning if an anomaly model scores the mean of a few readings, which is unusually noisy."""
+        counts = self.windows.reading_counts
+        if counts is None or not self.finds_anomalies or last_answer != self.asked.stop - 1:
+            return
+        if 2 * counts[last_answer] >= _usual_reading_count(counts[self.span.start : last_answer]):
+            return
+        if self.count == 1:
+            advice = "pass --latest 2 or latest=2, and use the first of two answers"
+        elif self.windows.parts[last_answer - 1] == LEFT_OUT or self.steps.is_gap[last_answer]:
+            advice = "the step before it has no answer, so wait for the next step"
+        else:
+            advice = "use the answer before it, which is for the last whole step"
+        yield (
+            "the last step has far fewer readings than usual and seems unfinished, so its answer may be a "
+            f"false alarm; {advice}"
+        )
+
+
+def _usual_reading_count(counts: Array) -> float:
+    """Return the number of readings that three quarters of the recent steps reach, or 0 without any step.
+
+    Empty steps do not count. Nor does the first step if there are others, since it may lack its beginning.
+    """
+    filled = counts[counts > 0]
+    recent = filled[1:][-_COMPARED_STEPS:] if len(filled) > 1 else filled
+    return float(np.quantile(recent, 0.25)) if len(recent) else 0

@@ -96,6 +96,7 @@ def resample(readings: WindowSource, options: DataOptions, *, for_prediction: bo
     steps.row_parts = parts
     steps.is_empty = is_empty
     if for_prediction:
+        steps.reading_counts = np.bincount(layout.of_readings(layout.filled))
         steps.overlaps = np.zeros(len(grid), int)
         with OptionalSearch("the clocks"):
             steps.overlaps[layout.filled] = np.add.reduceat(find_overlaps(readings), layout.first, dtype=int)
