@@ -134,5 +134,7 @@ def _duties(contract: Mapping[str, Any]) -> Iterator[str]:
         )
     elif "step" in contract:
         yield f"keeps the training's step between rows, which is {contract['step']:g} (seconds, for dates)"
+    if "whole_steps_only" in contract:
+        yield "leaves out the step of the newest reading, which is unfinished and can cause a false alarm"
     if "time_column" in contract:
         yield f"begins a new window if two readings are more than {contract['gap_steps']} steps apart"

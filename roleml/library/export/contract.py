@@ -81,6 +81,8 @@ def _describe_windows(subject: Subject) -> dict[str, Any]:
         "step": step,
         "resample": schema.resample,
         "gap_steps": GAP_STEPS if schema.resample is None else GAP_STEPS + 1,  # so many steps may be empty
+        # The mean of an unfinished step is noisy, which raises an anomaly score. A forecast gains from it.
+        "whole_steps_only": True if schema.reconstructs and schema.resample is not None else None,
     }
 
 
