@@ -1,13 +1,11 @@
 // Follows a log, and predicts with a file from `roleml export`: node app.js MODEL.onnx LOG.csv
-import assert from "node:assert";
-import { createReadStream, existsSync, readFileSync, statSync } from "node:fs";
-import { text } from "node:stream/consumers";
+import { existsSync, readFileSync, statSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
+import { readRows, stop } from "./log.js";
 
 process.env.ORT_DISABLE_TELEMETRY ??= "1"; // else ONNX Runtime sends reports to Microsoft
 const { InferenceSession, Tensor } = await import("onnxruntime-node");
 const [model, log] = process.argv.slice(2);
-const read = async (part) => (await text(createReadStream(log, part))).split(/\r?\n/).map((line) => line.split(","));
 const mean = (values) => values.reduce((sum, value) => sum + value, 0) / values.length; // NaN without any
 let session, contract, loadedAt, printed;
 
@@ -19,21 +17,22 @@ for (; ; await sleep(500)) {
     session = await InferenceSession.create(bytes);
     contract = JSON.parse(bytes.subarray(bytes.lastIndexOf('{"format":'))); // the contract ends the file
   }
-  const [names] = await read({ end: 9999 });
-  const lines = (await read({ start: Math.max(statSync(log).size - 200_000, 0) })).slice(1, -1); // only whole ones
-  const cell = (row, name) => row[names.indexOf(name)] ?? assert.fail(`${log} has no column ${name}`);
-  const toRow = (cells) => ({ cells, step: Math.floor(Date.parse(`${cell(cells, contract.time_column)}Z`) / 1000 / contract.step) });
-  const rows = lines.filter((cells) => cells.length === names.length).map(toRow).filter(({ step }) => step);
+  const stepMs = Math.round(contract.step * 1000) || stop(`${model} has no step; train with resample`);
+  const rows = (await readRows(log, contract)).map(({ time, cell }) => ({ cell, step: Math.floor(time / stepMs) }));
   const begin = rows.findLast((row, at) => !at || Math.abs(row.step - rows[at - 1].step) > contract.gap_steps);
-  if (!begin || rows.at(-1).step - begin.step + 1 < contract.window) continue; // after a gap, wait for a whole window
-  const steps = Array.from({ length: contract.window }, (_, age) => rows.at(-1).step - age).reverse();
-  const groups = steps.map((step) => rows.filter((row) => row.step === step).map((row) => row.cells));
+  if (!begin) continue;
+  // The newest step is unfinished, which misleads an anomaly model. Files of RoleML 1.3.0 lack the key.
+  const wholeStepsOnly = contract.whole_steps_only ?? (contract.resample && "threshold" in contract);
+  const last = rows.at(-1).step - (wholeStepsOnly ? 1 : 0);
+  const steps = Array.from({ length: contract.window }, (_, age) => last - age).reverse();
+  const groups = steps.map((step) => rows.filter((row) => row.step === step));
+  if (steps[0] < begin.step || !groups.at(-1).length) continue; // no window spans a gap, or ends with an empty step
   const inputs = contract.inputs.map(({ name, valid: [low, high] = [], missing = [] }) => {
     const isValid = (value) => value >= (low ?? -Infinity) && value <= (high ?? Infinity) && !missing.includes(value);
-    const means = groups.map((group) => mean(group.map((row) => parseFloat(cell(row, name))).filter(isValid)));
+    const means = groups.map((group) => mean(group.map((row) => parseFloat(row.cell(name))).filter(isValid)));
     return [name, new Tensor("float64", means, [1, contract.window])];
   });
   const outputs = Object.values(await session.run(Object.fromEntries(inputs))).map(({ data }) => data.join(" "));
-  const answer = [new Date(steps.at(-1) * contract.step * 1000).toISOString(), contract.run, ...outputs].join(",");
+  const answer = [new Date(last * stepMs).toISOString(), contract.run, ...outputs].join(",");
   if (answer !== printed) console.log((printed = answer));
 }
