@@ -11,7 +11,7 @@ from tempfile import SpooledTemporaryFile
 from typing import IO, TYPE_CHECKING, Any
 
 from roleml.cli.stored_model import add_model_flags, add_run_argument, find_run, load_model, usage_errors
-from roleml.shared.printable import printable, write_rows
+from roleml.shared.printable import join_values, printable, write_rows
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -101,11 +101,7 @@ def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | 
         for at, (prediction, row) in enumerate(found):
             place = [images[at], 1] if images else [source, at + 1 if ids is None else ids[at]]
             shares = [f"{each:.6g}" for each in row.ravel()] if proba else []
-            yield [
-                *place,
-                "|".join(map(str, prediction)) if isinstance(prediction, list) else prediction,
-                *shares,
-            ]
+            yield [*place, _as_cell(prediction), *shares]
 
 
 def _row_names(predictor: Predictor, path: Path, column: str | None) -> Sequence[object] | None:
@@ -165,7 +161,7 @@ def _as_cell(value: Any) -> Any:
     """Return a value for the CSV output, where a list is one cell."""
     if value is None:
         return ""
-    return "|".join(map(str, value)) if isinstance(value, list) else value
+    return join_values(value) if isinstance(value, list) else value
 
 
 def _images(path: Path) -> list[Path]:

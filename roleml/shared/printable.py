@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import csv
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from numbers import Number
 from typing import IO
 from unicodedata import category
@@ -14,8 +14,16 @@ _LOGIN = re.compile(r"(://[^\s:/]*):(?!password@)\S*@", re.IGNORECASE)
 _NUMBER = re.compile(r"-(\d+\.?\d*|\.\d+)(e[+-]?\d+)?")
 #: In many countries, a spreadsheet begins a new cell at each semicolon.
 _SEMICOLON_BEFORE_FORMULA = re.compile(r';(?=[\s"]*[=+@-])')
+
+
+class _JoinedNumbers(str):
+    """A cell that `join_values` has made of numbers, so it has no user's text that could be a formula."""
+
+    __slots__ = ()
+
+
 #: `Number` includes the first two, but is slower to check.
-_UNGUARDED = (float, int, type(None), Number)
+_UNGUARDED = (float, int, type(None), _JoinedNumbers, Number)
 
 
 def printable(text: str, *, indent: str | None = None) -> str:
@@ -47,6 +55,12 @@ def as_cell(text: str) -> str:
     text = printable(text)
     is_formula = text.lstrip().startswith(("=", "+", "-", "@")) and not _NUMBER.fullmatch(text)
     return _SEMICOLON_BEFORE_FORMULA.sub(";'", f"'{text}" if is_formula else text)
+
+
+def join_values(values: Sequence[object]) -> str:
+    """Return one cell such as `-8.1|-7.2`. `write_rows` guards it, unless all values are numbers by type."""
+    text = "|".join(map(str, values))
+    return _JoinedNumbers(text) if all(isinstance(each, Number) for each in values) else text
 
 
 def write_rows(file: IO[str], rows: Iterable[Iterable[object]]) -> None:

@@ -20,7 +20,7 @@ from PIL import Image
 from roleml import federated
 from roleml.cli.main import main
 from roleml.library.data.data import read
-from roleml.shared.printable import write_rows
+from roleml.shared.printable import join_values, write_rows
 from roleml.shared.usage import CommandError
 
 
@@ -178,6 +178,22 @@ def test_the_statistics_have_no_formulas() -> None:
 def test_rows_keep_numbers_and_guard_texts() -> None:
     write_rows(file := io.StringIO(), [[-1.5, np.float32(-2), "-3", None, "-x", Path("=a"), "a,b"]])
     assert file.getvalue() == "-1.5,-2.0,-3,,'-x,'=a,\"a,b\"\n"
+
+
+@pytest.mark.parametrize(
+    ("values", "cell"),
+    [
+        ([-8.1, -7.2], "-8.1|-7.2"),
+        ([-1e-07, 2e30, -3], "-1e-07|2e+30|-3"),
+        ([-np.inf, np.nan, np.float32(-2)], "-inf|nan|-2.0"),
+        (["-1", "-2"], "'-1|-2"),
+        (["-1|-2"], "'-1|-2"),
+        ([-1, "cmd"], "'-1|cmd"),
+    ],
+)
+def test_joined_values_get_an_apostrophe_unless_all_are_numbers_by_type(values, cell) -> None:
+    write_rows(file := io.StringIO(), [[join_values(values)]])
+    assert file.getvalue() == f"{cell}\n"
 
 
 @pytest.mark.parametrize(("first", "notes"), [("870", 1), ("8,700", 0), ("8,7", 0)])
