@@ -83,6 +83,39 @@ def printed_rows(capsys, *arguments):
     return list(csv.reader(line for line in capsys.readouterr().out.splitlines() if "WARNING |" not in line))
 
 
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"target": "air", "window": 4, "horizon": 3, "resample": "1h"},
+        {"target": ["air", "soil"], "window": 4, "horizon": 3},
+        {"target": ["air", "soil"], "task": "regression"},
+    ],
+    ids=["forecast", "two forecasts", "two outputs"],
+)
+def test_predictions_below_zero_have_no_apostrophe_but_a_users_text_has(options, capsys):
+    table = clean_log(100, step="1h")[["time", "heat"]]
+    table = table.assign(air=table["heat"] / 10 - 20, soil=table["heat"] / 20 - 30)
+    run = federated.train("mlp", table, output="run", columns=["heat"], **options, **SHORT)
+    table.assign(name="-1|-2").to_csv("frost.csv", index=False)
+    heading, *_, row = printed_rows(capsys, "run", "frost.csv", "--id", "name")
+    cells = [cell for name, cell in zip(heading, row, strict=True) if name.startswith("prediction")]
+    printed = np.array([list(map(float, cell.split("|"))) for cell in cells])
+    answer = run.predict("frost.csv")[-1]
+    np.testing.assert_allclose(printed.T.squeeze(), answer["prediction"] if "window" in options else answer)
+    assert (printed < 0).all()
+    assert row[1] == "'-1|-2"
+
+
+def test_a_training_on_days_with_an_offset_says_that_they_follow_utc(capsys):
+    table = clean_log(24 * 40, step="1h", start="2026-01-01T00:00-08:00")
+    table[["time", "load"]].to_csv("meter.csv", index=False)
+    options = "model: mlp, data: meter.csv, target: load, window: 3, horizon: 1, resample: 1d"
+    Path("run.yaml").write_text(f"federated: {{{options}, clients: 1, rounds: 1}}")
+    assert main(["simulate", "run.yaml"]) == 0
+    printed = " ".join("".join(capsys.readouterr()).split())
+    assert "follow UTC, not the local time in 'time' (UTC-08:00); for local steps, write local" in printed
+
+
 @pytest.mark.first_rows(6)
 @pytest.mark.parametrize("seed", range(36))
 def test_the_latest_answers_are_the_last_ones_for_the_whole_file(seed, models):

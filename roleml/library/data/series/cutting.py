@@ -18,6 +18,7 @@ from roleml.library.data.series.division import split_rows
 from roleml.library.data.series.forecasts import interpolated_steps
 from roleml.library.data.series.latest import keep_latest, warnings_on_reset_clocks
 from roleml.library.data.series.resampling import require_mostly_filled, resample, step_length
+from roleml.library.data.series.time_zones import add_note_on_utc_steps
 from roleml.library.data.series.usual_steps import notes_on_different_steps
 from roleml.library.data.series.window_source import WindowSource, places_in_files
 from roleml.library.data.splits.holdout import NO_GROUP, group_keys
@@ -55,6 +56,8 @@ def cut_windows(source: Source, options: DataOptions, *, for_prediction: bool = 
         windows.warnings += warnings_on_reset_clocks(windows)
     _check_repeated_times(windows, options)
     if options.resample:
+        if not for_prediction:
+            add_note_on_utc_steps(windows, options.resample)
         windows = resample(windows, options, for_prediction=for_prediction)
     steps = find_breaks(windows, options)
     if options.resample and not for_prediction:

@@ -212,6 +212,12 @@ def _pandas_index_columns(schema: Any) -> list[Any]:
     return list((getattr(schema, "pandas_metadata", None) or {}).get("index_columns", ()))
 
 
+def _time_zones(types: Iterable[Any], first_position: int = 0) -> dict[int, str]:
+    """Return the value of `Grid.zones` for the column types of Arrow or polars."""
+    zones = (getattr(kind, "tz", None) or getattr(kind, "time_zone", None) for kind in types)
+    return {at: zone for at, zone in enumerate(zones, first_position) if zone and zone != "UTC"}
+
+
 def _wants_numbers(column: str, classes: list[str], options: ReadOptions) -> bool:
     """Return True if a Hugging Face `ClassLabel` column should keep its integers, and not get the names
     `classes`.
@@ -315,6 +321,9 @@ def _read_frame(table: Any, options: ReadOptions) -> Grid:
     grid = Grid("the table", unique_names(names), lambda: _number_chunks(map(read_columns, slices)))
     if hasattr(type(frame), "schema"):
         index = _pandas_index_columns(frame.schema)
+        grid.zones = _time_zones(
+            frame.dtypes if hasattr(frame, "dtypes") else getattr(frame.schema, "types", ())
+        )
     else:
         index = names[len(columns_of(table)) :]
     grid.index = [at for at, name in enumerate(names) if name in index]
@@ -439,7 +448,8 @@ def _read_parquet(path: Path, options: ReadOptions) -> Grid:
                 yield [[cell] * len(batch) for cell in partition.values()] + columns
 
     with _open_parquet(path) as file:
-        names = flatten_structs(file.schema_arrow.empty_table()).column_names
+        flat_schema = flatten_structs(file.schema_arrow.empty_table()).schema
+        names = flat_schema.names
         check_size(str(path), file.metadata.num_rows, len(names))
         labels = _class_labels(file.schema_arrow, options)
         index = _pandas_index_columns(file.schema_arrow)
@@ -449,6 +459,7 @@ def _read_parquet(path: Path, options: ReadOptions) -> Grid:
     partition = {name: cell for name, cell in pairs if name not in names}
     grid = Grid(str(path), unique_names([*partition, *names]), lambda: _number_chunks(blocks()))
     grid.categories = dict(labels)
+    grid.zones = _time_zones(flat_schema.types, len(partition))
     grid.index = [at for at, name in enumerate([*partition, *names]) if name in index]
     return grid
 

@@ -65,6 +65,8 @@ class Grid:
     notes: list[str] = field(default_factory=list)
     #: the positions of the columns that were the index of a table of pandas
     index: list[int] = field(default_factory=list)
+    #: the time zones that the types of columns name, by position. The cells of these columns are in UTC.
+    zones: dict[int, str] = field(default_factory=dict)
     #: the columns that the rules of a site have removed
     withheld: list[str] = field(default_factory=list)
     #: With `bad_lines: skip`, `chunks` yields an empty row for each torn line, and records its number here.

@@ -109,5 +109,6 @@ def _select_columns(grid: Grid, indices: list[int]) -> Grid:
         chunks=lambda: ((lines, [columns[at] for at in indices]) for lines, columns in grid.chunks()),
         categories={name: grid.categories[name] for name in names if name in grid.categories},
         index=[indices.index(at) for at in grid.index if at in indices],
+        zones={indices.index(at): zone for at, zone in grid.zones.items() if at in indices},
         withheld=sorted({*grid.names} - {*names}),
     )

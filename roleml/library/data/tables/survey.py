@@ -31,6 +31,7 @@ from roleml.library.data.tables.values import (
     parse_date,
     parse_iso_dates,
     parse_number,
+    utc_offset_minutes,
 )
 
 #: How a column is written: its `decimal` sign, the order of its `dates`, and its `unit`, which may be empty.
@@ -75,6 +76,8 @@ class ColumnSurvey:
         self.shapes: set[tuple[int, ...]] = set()
         #: the decimal signs and orders of dates that some cell needs
         self.styles: set[str] = set()
+        #: the latest time with each offset from UTC, by its minutes. `values` fills it.
+        self.utc_offsets: dict[int, float] = {}
         #: a cell whose value depends on the style, by kind
         self._ambiguous: dict[str, str] = {}
         self._style = "."
@@ -326,7 +329,14 @@ class ColumnSurvey:
                 f"it in 'missing', or write 'types: {{{self.name}: category}}'{if_torn}"
             )
         result[places] = values
+        if kind == "date":
+            self._record_utc_offsets(words, result[places].tolist())
         return result
+
+    def _record_utc_offsets(self, cells: Sequence[str], times: Sequence[float]) -> None:
+        for offset, time in zip(map(utc_offset_minutes, cells), times, strict=True):
+            if offset:
+                self.utc_offsets[offset] = max(time, self.utc_offsets.get(offset, time))
 
     def _parse_cell(self, kind: str, cell: str) -> float | None:
         """Parse one cell as the `kind` "number" or "date" in the column's notation.

@@ -40,6 +40,8 @@ class Column:
     filled: int = 0
     #: how its numbers or dates are written, where all files agree
     style: Style = field(default_factory=dict)
+    #: the minutes of each offset from UTC in a file's cells, and the latest time with that offset there
+    utc_offsets: list[tuple[int, float]] = field(default_factory=list)
     #: True if its first dates have no day, as in 2021-03
     has_months: bool = False
     #: True if most of its cells count as missing under the option `valid`, since they are not numbers
@@ -282,6 +284,7 @@ class Table:
         data's.
         """
         column = self.columns[name]
+        column.utc_offsets = [pair for survey in surveys for pair in survey.utc_offsets.items()]
         styles = {pair for survey in surveys for pair in survey.style(column.kind).items()}
         if len(styles) > 1 and any(key == "unit" and value for key, value in styles):
             styles.discard(("unit", ""))

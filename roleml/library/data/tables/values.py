@@ -109,12 +109,21 @@ def parse_date(cell: str) -> dict[str, float]:
         hours = int(hour) % 12 + 12 * (am_or_pm == "pm")
     else:
         hours = int(hour or 0)
-    offset = int(zone_hours or 0) * 60 + int(zone_minutes or 0)
-    if zone == "-":
-        offset = -offset
+    offset = _offset_minutes(zone, zone_hours, zone_minutes)
     time = ((hours * 60 + int(minute or 0) - offset) * 60 + float(second or 0)) / 86400
     days = {"day-first": _days_since_1970(*orders[0]), "month-first": _days_since_1970(*orders[1])}
     return {order: day + time for order, day in days.items() if day is not None}
+
+
+def utc_offset_minutes(cell: str) -> int:
+    """Return the offset that `parse_date` removes from a time, such as -480 for `-08:00`, or 0."""
+    match = _DATE.fullmatch(cell.lower())
+    return _offset_minutes(*match.groups("")[-3:]) if match else 0
+
+
+def _offset_minutes(sign: str, hours: str, minutes: str) -> int:
+    offset = int(hours or 0) * 60 + int(minutes or 0)
+    return -offset if sign == "-" else offset
 
 
 def parse_iso_dates(cells: Sequence[str]) -> Array | None:
