@@ -6,20 +6,27 @@ On Windows, a new file inherits its folder's access list anyway.
 from __future__ import annotations
 
 import logging
-import os
 import stat
 import sys
 from contextlib import suppress
 from pathlib import Path
+
+from roleml.shared.posix_rights import (
+    ACCESS_LIST,
+    DEFAULT_LIST,
+    group_differs_from_others,
+    read_list,
+    try_to_set_group,
+    with_group_named,
+    write_list,
+)
 
 logger = logging.getLogger("roleml.files")
 
 _READ_BY_GROUP = stat.S_IRGRP | stat.S_IXGRP
 _READ_BY_OTHERS = stat.S_IROTH | stat.S_IXOTH
 _SEARCH = stat.S_IXGRP | stat.S_IXOTH
-#: the attributes in which Linux stores a file's access list, and a folder's list for new files
-_ACCESS_LIST = "system.posix_acl_access"
-_DEFAULT_LIST = "system.posix_acl_default"
+_NOT_IN_GROUP = "this program's user is not in the folder's group; add it to that group, or use setfacl"
 
 
 def share_like(folder: Path, path: Path) -> None:
@@ -29,11 +36,14 @@ def share_like(folder: Path, path: Path) -> None:
     """
     if sys.platform == "win32":
         return
+    warning = "other users may be unable to read the new files in %s: %s"
     try:
-        for each in [*sorted(path.rglob("*"), reverse=True), path]:
-            _share_one(folder, each)
+        are_shared = [_share_one(folder, each) for each in [*sorted(path.rglob("*"), reverse=True), path]]
     except OSError as error:
-        logger.warning("other users may be unable to read the new files in %s: %s", folder, error)
+        logger.warning(warning, folder, error)
+        return
+    if not all(are_shared):
+        logger.warning(warning, folder, _NOT_IN_GROUP)
 
 
 def create_shared_folder(folder: Path) -> None:
@@ -44,38 +54,42 @@ def create_shared_folder(folder: Path) -> None:
             share_like(each.parent, each)
 
 
-def _share_one(folder: Path, path: Path) -> None:
+def _share_one(folder: Path, path: Path) -> bool:
+    """Add a folder's rights for reading to a path. Return False if those of its group had to be left out."""
     parent = folder.stat()
     own = path.stat()
     added = parent.st_mode & (_READ_BY_GROUP | _READ_BY_OTHERS)
     if not added:
-        return
-    if added & _READ_BY_GROUP and own.st_gid != parent.st_gid:
-        _change_group(path, parent.st_gid)
-    _copy_attribute(folder, path, _ACCESS_LIST)
+        return True
+    lacks_group = bool(added & _READ_BY_GROUP) and not try_to_set_group(path, parent.st_gid)
+    group_to_name = parent.st_gid if lacks_group else None
+    has_list = _add_list(folder, path, ACCESS_LIST, group_to_name)
+    # With a list, the group's bits are its mask. Without one, they would open the path to the wrong group.
+    omits_group = lacks_group and not has_list and group_differs_from_others(added)
+    if omits_group:
+        added &= ~_READ_BY_GROUP
     if stat.S_ISDIR(own.st_mode):
-        _copy_attribute(folder, path, _DEFAULT_LIST)
+        _add_list(folder, path, DEFAULT_LIST)
         added |= parent.st_mode & stat.S_ISGID
     else:
         added &= ~_SEARCH
     wanted = stat.S_IMODE(own.st_mode) | added
     if wanted != stat.S_IMODE(path.stat().st_mode):
         path.chmod(wanted)
+    return not omits_group
 
 
-def _change_group(path: Path, group: int) -> None:
-    if sys.platform != "win32":
-        try:
-            os.chown(path, -1, group)
-        except PermissionError as error:
-            raise PermissionError(
-                "this program's user is not in the folder's group; add it to that group, or use setfacl"
-            ) from error
+def _add_list(folder: Path, path: Path, attribute: str, group_to_name: int | None = None) -> bool:
+    """Add the entries of a folder's list that a path lacks. Return False without a list, or if that fails.
 
-
-def _copy_attribute(folder: Path, path: Path, name: str) -> None:
-    """Copy an access list to a path that has none."""
-    if sys.platform == "linux":
-        with suppress(OSError):  # the folder has no such list, or its file system has no lists at all
-            if name not in os.listxattr(path):
-                os.setxattr(path, name, os.getxattr(folder, name))
+    `group_to_name` is the folder's group, if the path has another one.
+    """
+    with suppress(OSError):  # the modes may still work
+        of_folder = read_list(folder, attribute)
+        if of_folder:
+            entries = of_folder | read_list(path, attribute)
+            if group_to_name is not None:
+                entries |= with_group_named(of_folder, group_to_name)
+            write_list(path, entries, attribute)
+            return True
+    return False

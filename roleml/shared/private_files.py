@@ -15,13 +15,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from roleml.shared.posix_rights import (
+    group_differs_from_others,
+    read_list,
+    try_to_set_group,
+    with_group_named,
+    write_list,
+)
+
 if sys.platform == "win32":
     from roleml.shared import win32
 
 logger = logging.getLogger("roleml.files")
 
-#: The extended attribute in which Linux stores a file's access list.
-_POSIX_ACCESS_LIST = "system.posix_acl_access"
 #: Windows' codes for "invalid function" and "not supported", from file systems without access lists.
 _NO_ACCESS_LISTS = (1, 50)
 #: The accounts, by their names in SDDL, whose access leaves a file private: the system, the administrators
@@ -54,16 +60,17 @@ def make_private(path: Path) -> None:
 def copy_access(original: Path, copy: Path) -> None:
     """Give a file another one's owner, group, modes and access list. On macOS, the list is not copied.
 
+    If this user may not set the group, the list names it instead. The copy never admits anybody else.
+
     Raises:
-        OSError: this user may not set the group, although the rights depend on it.
+        OSError: this user may not set the group, although the rights depend on it, and there is no list.
     """
     if sys.platform == "win32":
         with _using_access_list(original):
             win32.write_access_list(str(copy), win32.read_access_list(str(original)))
     else:
-        _copy_owner_and_group(original, copy)
-        if sys.platform == "linux":
-            _copy_posix_access_list(original, copy)
+        _copy_group_and_list(original, copy)
+        _copy_owner(original, copy)
         mode = stat.S_IMODE(original.stat().st_mode)
         if stat.S_IMODE(copy.stat().st_mode) != mode:  # a file system without modes refuses any change
             copy.chmod(mode)
@@ -71,33 +78,24 @@ def copy_access(original: Path, copy: Path) -> None:
 
 if sys.platform != "win32":
 
-    def _copy_owner_and_group(original: Path, copy: Path) -> None:
-        wanted, present = original.stat(), copy.stat()
-        if present.st_gid != wanted.st_gid:
+    def _copy_group_and_list(original: Path, copy: Path) -> None:
+        wanted = original.stat()
+        entries = read_list(original)
+        if not try_to_set_group(copy, wanted.st_gid):
+            if entries and wanted.st_mode & stat.S_IRWXG:  # Linux ignores a list whose mask is empty
+                entries = with_group_named(entries, wanted.st_gid)
+            elif group_differs_from_others(wanted.st_mode):
+                reason = "A new file cannot keep the group; join it, or use setfacl instead of a group"
+                raise PermissionError(errno.EPERM, reason)
+        write_list(copy, entries)  # this also removes a list that the copy has inherited from its folder
+
+    def _copy_owner(original: Path, copy: Path) -> None:
+        owner = original.stat().st_uid
+        if copy.stat().st_uid != owner:
             try:
-                os.chown(copy, -1, wanted.st_gid)
-            except PermissionError as error:
-                if (wanted.st_mode >> 3) & 0o7 != wanted.st_mode & 0o7:
-                    reason = "A new file cannot keep the group; join it, or use setfacl instead of a group"
-                    raise PermissionError(error.errno, reason) from error
-        if present.st_uid != wanted.st_uid:
-            try:
-                os.chown(copy, wanted.st_uid, -1)
+                os.chown(copy, owner, -1)
             except PermissionError:
                 logger.warning("%s gets you as its owner, since only root can keep another one", original)
-
-
-if sys.platform == "linux":
-
-    def _copy_posix_access_list(original: Path, copy: Path) -> None:
-        try:
-            if _POSIX_ACCESS_LIST in os.listxattr(original):
-                os.setxattr(copy, _POSIX_ACCESS_LIST, os.getxattr(original, _POSIX_ACCESS_LIST))
-            else:  # the copy may have inherited one from its folder
-                os.removexattr(copy, _POSIX_ACCESS_LIST)
-        except OSError as error:
-            if error.errno not in (errno.ENODATA, errno.ENOTSUP):
-                raise
 
 
 def is_private(path: Path) -> bool:

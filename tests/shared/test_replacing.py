@@ -13,6 +13,7 @@ import pytest
 
 from roleml.shared.private_files import is_private
 from roleml.shared.replacing import create_secret, replace_for_readers, replace_text, replacing
+from tests.access import APP, assert_readers, encoded, give_foreign_group
 
 
 @pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "full"), ValueError("no"), KeyboardInterrupt()])
@@ -193,3 +194,23 @@ def test_a_file_for_readers_keeps_its_owner_modes_and_access_list(tmp_path: Path
     before = rights_of(file)
     replace_for_readers(file, b"new")
     assert (file.read_bytes(), rights_of(file)) == (b"new", before)
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize(
+    ("group_rights", "other_rights", "readers"),
+    [(4, 0, {"old_group": True}), (0, 0, {}), (0, 4, {"other": True})],
+)
+def test_a_file_of_a_foreign_group_keeps_its_access_list_and_gains_no_reader(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, group_rights: int, other_rights: int, readers: dict
+) -> None:
+    tmp_path.chmod(0o755)
+    file = tmp_path / "model"
+    file.write_bytes(b"old")
+    group = give_foreign_group(file, monkeypatch)
+    rest = f"m::4,o::{other_rights}"
+    os.setxattr(file, "system.posix_acl_access", encoded(f"u::6,u:{APP}:4,g::{group_rights},{rest}"))
+    replace_for_readers(file, b"new")
+    expected = encoded(f"u::6,u:{APP}:4,g::0,g:{group}:{group_rights},{rest}")
+    assert (file.read_bytes(), os.getxattr(file, "system.posix_acl_access")) == (b"new", expected)
+    assert_readers(tmp_path, file, app=True, **readers)

@@ -21,6 +21,7 @@ from roleml.hub.at_site.delivered_models import KEPT_MODELS, DeliveredModels, ch
 from roleml.hub.common.delivery import Offer, OfferedFile
 from roleml.runs.newest_model import NEWEST, newest_model_in
 from roleml.shared.usage import CommandError
+from tests.access import APP, assert_readers, encoded, give_foreign_group
 
 NAMES = ("submission", "predictor.json", "model.npz")
 
@@ -142,6 +143,36 @@ def test_new_models_get_the_access_list_of_their_folder(tmp_path):
     assert os.getxattr(model, "system.posix_acl_access") == access_list(7, 5, 5)
     for file in (folder / NEWEST, model / "model.npz"):
         assert os.getxattr(file, "system.posix_acl_access") == access_list(6, 5, 4)
+
+
+@pytest.mark.posix
+@pytest.mark.usefixtures("_umask_of_the_service")
+@pytest.mark.parametrize("has_default_list", [False, True])
+def test_an_access_list_holds_in_a_folder_of_a_foreign_group(tmp_path, monkeypatch, caplog, has_default_list):
+    delivered = tmp_path / "delivered"
+    delivered.mkdir()
+    group = give_foreign_group(delivered, monkeypatch)
+    os.setxattr(delivered, "system.posix_acl_access", encoded(f"u::7,u:{APP}:5,g::5,m::5,o::0"))
+    if has_default_list:
+        os.setxattr(delivered, "system.posix_acl_default", encoded("u::7,g::5,m::5,o::0"))
+    store(tmp_path, offer_of(1))
+    assert not caplog.text
+    expected = encoded(f"u::7,u:{APP}:5,g::0,g:{group}:5,m::5,o::0")
+    assert os.getxattr(delivered / "alice", "system.posix_acl_access") == expected
+    folder = delivered_folder(tmp_path, "alice", "wear")
+    for file in (folder / NEWEST, newest_model_in(folder) / "model.npz"):
+        assert_readers(delivered, file, app=True, old_group=True)
+
+
+@pytest.mark.posix
+@pytest.mark.usefixtures("_umask_of_the_service")
+def test_a_foreign_group_does_not_matter_if_all_may_read_the_folder(tmp_path, monkeypatch, caplog):
+    delivered = tmp_path / "delivered"
+    delivered.mkdir()
+    delivered.chmod(0o755)
+    give_foreign_group(delivered, monkeypatch)
+    store(tmp_path, offer_of(1))
+    assert (modes(delivered), caplog.text) == ([{0o755}, {0o644}], "")
 
 
 def test_an_old_model_that_cannot_be_deleted_causes_only_a_warning(tmp_path, monkeypatch, caplog):
