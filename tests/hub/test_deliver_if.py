@@ -400,6 +400,65 @@ def test_a_model_for_another_target_cannot_be_compared(plain_nights, place):
         place.alice.submit(plain_nights.draft(LIFE).submission())
 
 
+def prepared_from_file(nights, options, fleet, settings, **sections):
+    """Return the study that `roleml submit` makes of a file and `--set`, and the lines that it prints."""
+    file = nights.folder / "nightly.yaml"
+    training = {"model": "mlp", "data": "north.csv", "rounds": 2, **STATE, **options}
+    fleet = {"data": "patients", "deliver_as": "wear", **fleet}
+    file.write_text(yaml.safe_dump({"federated": training, "fleet": fleet, **sections}))
+    said = []
+    preparation = Preparation(Draft.read(file, None, settings, {}), ShownNotes(lambda *new: said.extend(new)))
+    preparation.check()
+    return replace(preparation.complete(nights.place.alice).study, nonce=""), said
+
+
+def test_the_warning_that_a_model_will_be_held_back_follows_set(plain_nights):
+    plain_nights.run(LIFE)
+    for fleet, settings, is_held_back in [
+        ({"deliver_if": "not-worse"}, {"fleet.deliver_if": None}, False),
+        ({"deliver_if": "not-worse"}, {"deliver_if": None}, False),
+        ({"deliver_if": "not-worse"}, {"fleet.deliver_as": "other"}, False),
+        ({"deliver_if": "manual"}, {"fleet.deliver_if": "not-worse"}, True),
+        ({}, {"fleet.deliver_if": "not-worse"}, True),
+    ]:
+        study, said = prepared_from_file(plain_nights, {}, fleet, settings)
+        assert ("will be held back" in "".join(said)) == (study.in_use is not None) == is_held_back, settings
+
+
+@pytest.mark.parametrize(
+    ("settings", "options", "fleet"),
+    [
+        ({"fleet.deliver_if.accuracy": 0.9}, {}, {"deliver_if": {"accuracy": 0.9}}),
+        ({"fleet.deliver_if": {"f1": 0.9}}, {}, {"deliver_if": {"f1": 0.9}}),
+        ({"fleet.data": "pumps"}, {}, {"data": "pumps"}),
+        ({"data": "south.csv"}, {"data": "south.csv"}, {}),
+        ({"model_args.hidden": [3]}, {"model_args": {"hidden": [3]}}, {}),
+    ],
+)
+def test_set_submits_the_same_run_as_an_edited_file(plain_nights, settings, options, fleet):
+    limit = {"deliver_if": {"accuracy": 0.5}}
+    changed = prepared_from_file(plain_nights, {}, limit, settings)
+    assert changed == prepared_from_file(plain_nights, options, limit | fleet, {})
+
+
+@pytest.mark.parametrize("name", ["seed", "experiment.seed"])
+def test_a_seed_from_set_replaces_the_one_in_the_file_also_for_the_note_on_draws(plain_nights, name):
+    for seed in (5, -1):
+        study, said = prepared_from_file(
+            plain_nights, {"per_round": 1}, {}, {name: seed}, experiment={"seed": 3}
+        )
+        is_fixed = study.config["experiment"]["seed"] == 5
+        assert is_fixed == ("draws the same sites" in "".join(said)) == (seed == 5)
+
+
+def test_trees_from_set_need_no_study(plain_nights):
+    file = plain_nights.folder / "nightly.yaml"
+    file.write_text("federated: {model: mlp, data: patients, target: state}")
+    preparation = Preparation(Draft.read(file, None, {"model": "trees"}, {}), ShownNotes(print), study=0)
+    with pytest.raises(CommandError, match="trees and statistics need none"):
+        preparation.check()
+
+
 def test_a_site_judges_the_columns_of_the_model_in_use_and_its_owner_sees_it(plain_nights):
     nights = plain_nights
     nights.run(LIFE)

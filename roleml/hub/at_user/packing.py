@@ -18,6 +18,7 @@ from roleml.experiments.keys import configures_actors, with_all_defaults, with_o
 from roleml.experiments.saved_model import describe_model
 from roleml.experiments.short_form.choices.options import FEDERATED, STUDY, check_options, form_of, is_short
 from roleml.experiments.short_form.choices.setting_names import separate_options
+from roleml.experiments.short_form.choices.tree_options import uses_columns
 from roleml.experiments.short_form.earlier.recorded_options import short_options
 from roleml.hub.at_user.attachments import Attachments, module_files
 from roleml.hub.at_user.deliverable import require_deliverable, with_limited_scores
@@ -39,7 +40,7 @@ from roleml.runs.user_code import own_code
 from roleml.shared.importing import as_class, importing_from
 from roleml.shared.module_files import imports_of
 from roleml.shared.usage import CommandError, reading
-from roleml.shared.yaml_files import Marks, load_yaml_with_marks
+from roleml.shared.yaml_files import KeyPath, Marks, load_yaml_with_marks
 
 if TYPE_CHECKING:
     from roleml.experiments.short_form.earlier.sample_format import SampleFormat
@@ -75,7 +76,7 @@ class Draft:
     config: Mapping[str, Any]
     marks: Marks | None = None
     key_file: Path | None = None
-    #: the values of `--set`
+    #: the values of `--set`, except those that `read` has put into the section `fleet`
     settings: Mapping[str, Any] = field(default_factory=dict)
     purpose: str = ""
     from_python: bool = False
@@ -98,7 +99,20 @@ class Draft:
         require_mapping(document, marks)
         if configures_actors(document) and not is_short(document):
             raise CommandError(f"{file.name} is a list of actors, which a hub cannot deploy. {_AS_RUN}")
-        return Draft(file, document, marks, key_file, settings, purpose).with_fleet(without_empty(fleet))
+        draft = Draft(file, document, marks, key_file, settings, purpose)
+        return draft.with_fleet(without_empty(fleet))._with_settings_in_fleet()
+
+    def _with_settings_in_fleet(self) -> Draft:
+        """Return a copy whose section `fleet` has the values of `--set` for it, as if the file had them."""
+        config = self.config
+        other_settings = {}
+        for name, value in self.settings.items():
+            path = _path_in_fleet(name, config)
+            if path is None:
+                other_settings[name] = value
+            else:
+                config = replaced(config, path, value)
+        return replace(self, config=config, settings=other_settings).with_fleet({})
 
     def with_fleet(self, fleet: Mapping[str, Any]) -> Draft:
         """Return a copy with further keys in the section `fleet`. Raise ConfigError for an invalid one."""
@@ -129,21 +143,25 @@ class Draft:
     def options(self) -> dict[str, Any]:
         """The section `federated` or `statistics`, as `--set` changes it. Raises ConfigError if invalid."""
         check_options(self.config, self.marks)
-        form = form_of(self.config)
-        options = dict(self.config[form.name])
-        for name, value in self.settings.items():
-            if name not in self.role_settings:
-                options[name.removeprefix(f"{form.name}.")] = value
-        check_options({form.name: options})
+        section_name = form_of(self.config).name
+        changes, _ = self._separate_settings()
+        options = {**self.config[section_name], **changes}
+        check_options({section_name: options})
         return options
 
     @property
     def role_settings(self) -> dict[str, Any]:
         """The values of `--set` that change the generated roles, and not one of the `options`."""
-        form = form_of(self.config)
-        options, _ = separate_options(self.config, self.settings, [str(self.file.absolute().parent)])
-        prefix = f"{form.name}."
-        return {key: each for key, each in self.settings.items() if key.removeprefix(prefix) not in options}
+        _, others = self._separate_settings()
+        return others
+
+    def _separate_settings(self) -> tuple[dict[str, Any], dict[str, Any]]:
+        return separate_options(self.config, self.settings, [str(self.file.absolute().parent)])
+
+    @property
+    def uses_columns(self) -> bool:
+        """True if the `options` ask for statistics or boosted trees, which need no common schema."""
+        return uses_columns({form_of(self.config).name: self.options})
 
     def with_options(self, **options: Any) -> Draft:
         """Return a copy with other values for some of the `options`."""
@@ -182,6 +200,10 @@ class Draft:
         if FEDERATED in self.config:
             options = with_limited_scores(options, Gate.of(self.fleet))
         document = {**self.config, form_of(self.config).name: options}
+        section = document.get("experiment")
+        if isinstance(section, Mapping):  # else its `seed` would overrule `--set seed=1`
+            changes, _ = self._separate_settings()
+            document["experiment"] = {key: value for key, value in section.items() if key not in changes}
         written = Experiment(file, document, self.marks)
         experiment, script = compile_for_sites(written, self.role_settings, self.sample, self.surveyed)
         return self.pack(experiment, is_generated=True, script=script)
@@ -285,6 +307,17 @@ class Draft:
             files[SCRIPT_FILE] = script.read_bytes()
             files |= module_files(imports_of(str(script)), [str(script.parent)], from_python=self.from_python)
         return module_files(names, folders, from_python=self.from_python) | files, arrays
+
+
+def _path_in_fleet(name: str, config: Mapping[str, Any]) -> KeyPath | None:
+    """Return the place in the section `fleet` that a name in `--set` means, or None if it means another."""
+    section_name, _, key = name.partition(".")
+    if section_name == "fleet" and key in FLEET.fields:
+        return ("fleet", key)
+    if is_short(config) and name in form_of(config).fields:  # such as `data` or `at_least`
+        return None
+    paths = [each.path for each in values_in(config) if each.called(name)]
+    return paths[0] if len(paths) == 1 and paths[0][0] == "fleet" else None
 
 
 def _refuse(objection: str) -> None:

@@ -17,7 +17,6 @@ from typing import Any
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.short_form.choices.options import FEDERATED, form_of
 from roleml.experiments.short_form.choices.starting_model import delivered_name
-from roleml.experiments.short_form.choices.tree_options import uses_columns
 from roleml.experiments.short_form.compiling.testing import unused_options_note
 from roleml.experiments.short_form.earlier.stored_model import omitted_reader_warnings
 from roleml.hub.at_user.client import HubClient
@@ -274,7 +273,7 @@ class Preparation:
     def note_min_count(self, client: HubClient) -> None:
         """Say if the rule `min_count` of some sites may give a training other weights than its simulation."""
         draft = self._draft
-        if uses_columns(draft.config) or draft.options.get("test_only"):
+        if draft.uses_columns or draft.options.get("test_only"):
             return
         names = [site.name for site in _matching_sites(self.overview(client), draft) if site.min_count > 1]
         if not names:
@@ -443,7 +442,8 @@ def _note_on_draws(draft: Draft) -> str:
             f"'draw_seed: {fleet.draw_seed}' in the 'fleet' section of your configuration"
         )
     options = draft.options
-    seed = options.get("seed", value_at(draft.config, "experiment", "seed"))
+    written_seed = options.get("seed", value_at(draft.config, "experiment", "seed"))
+    seed = draft.settings.get("experiment.seed", written_seed)
     if not fleet.deliver_as or not options.get("per_round") or seed == -1:
         return ""
     keys = "'draw_seed: -1'" if fleet.open else "'open: true' and 'draw_seed: -1'"
@@ -472,7 +472,7 @@ def _queue_first_run(client: HubClient, submission: Submission) -> int:
 def _check_study_fits(draft: Draft, *, is_requested: bool) -> None:
     """Raise CommandError if a training must not take its schema from a study of the sites' tables."""
     options = draft.options
-    if FEDERATED not in draft.config or uses_columns(draft.config) or not options.get("data"):
+    if FEDERATED not in draft.config or draft.uses_columns or not options.get("data"):
         raise CommandError("--study is for a section 'federated' with 'data'; trees and statistics need none")
     if options.get("schema"):
         raise CommandError("the run has its own 'schema'; remove that option, or --study")
