@@ -15,8 +15,9 @@ from roleml.shared.units import counted, some_of
 DESCRIPTION = """\
 Write the model of a finished run as one ONNX file, as in 'roleml export last wear.onnx'. The file takes raw
 columns by their names, and gives what 'roleml predict' gives. It covers mlp, scikit-learn's linear models,
-and torch and Lightning modules, on tables and windows. The command compares the file with 'predict' before
-it replaces an earlier one, and prints what the caller must know. It needs the extra 'onnx'."""
+torch and Lightning modules, and Keras models on the torch backend, on tables and windows. The command
+compares the file with 'predict' before it replaces an earlier one, and prints what the caller must know. It
+needs the extra 'onnx'."""
 
 EXIT_CODES = "exit codes: 0 success; 2 usage error, or the model cannot be exported"
 

@@ -97,7 +97,7 @@ def _distance_from_tie(subject: Subject, scores: Array) -> Array:
 def _mismatch_error(difference: str) -> ValueError:
     return ValueError(
         f"the ONNX file does not agree with 'predict' on invented rows, so it was not written: {difference}. "
-        "A module must not be random, or mix the samples of a batch; use 'predict' for this model"
+        "A model must not be random, or depend on the other samples of a batch; use 'predict' for this model"
     )
 
 

@@ -13,22 +13,21 @@ from sklearn.preprocessing import StandardScaler
 from roleml.library.export.graph import Graph
 from roleml.library.frameworks.scikit_learn.model import EstimatorModel
 
-_RECIPE = "serve it with the recipe in examples/serving"
-
 
 def add_linear_model(graph: Graph, model: EstimatorModel, x: str) -> str:
     """Return the model's `scores`. Raise ValueError for another estimator, or another step of a pipeline."""
     estimator = model.unwrapped()
-    x = graph.cast(graph.apply("Flatten", x), float)
+    steps: list[Any] = []
     if isinstance(estimator, Pipeline):
         *steps, estimator = (step for _, step in estimator.steps)
-        for step in steps:
-            x = _add_step(graph, step, x)
     if not hasattr(estimator, "coef_"):
         raise ValueError(
             f"scikit-learn's {type(estimator).__name__} cannot be exported, since it is not a linear model; "
-            f"train the model 'mlp' instead, or {_RECIPE}"
+            "train the model 'mlp' instead, or use 'predict'"
         )
+    x = graph.cast(graph.apply("Flatten", x), float)
+    for step in steps:
+        x = _add_step(graph, step, x)
     weights = np.array(estimator.coef_, float, ndmin=2).T
     margins = graph.apply("Add", graph.apply("MatMul", x, weights), np.asarray(estimator.intercept_, float))
     if not hasattr(estimator, "classes_"):
@@ -46,7 +45,7 @@ def _add_step(graph: Graph, step: Any, x: str) -> str:
         return x  # no value is missing any more
     raise ValueError(
         f"the pipeline's {type(step).__name__} cannot be exported, since the file only applies a "
-        f"StandardScaler; train without that step, or {_RECIPE}"
+        "StandardScaler; train without that step, or use 'predict'"
     )
 
 

@@ -27,6 +27,11 @@ from roleml.shared.replacing import replace_for_readers
 
 #: the size of the batch on which torch runs a module
 _EXAMPLES = 7
+_NEEDS_TORCH_BACKEND = (
+    "a Keras model can only be exported on the torch backend; install the extra 'torch', and load and export "
+    "this run in a new process with KERAS_BACKEND=torch, without training again. If the model's own code "
+    "calls JAX or TensorFlow, replace those calls with keras.ops first, or use 'predict'"
+)
 
 
 def write_onnx_file(subject: Subject, file: Path) -> dict[str, Any]:
@@ -36,10 +41,10 @@ def write_onnx_file(subject: Subject, file: Path) -> dict[str, Any]:
         ValueError: the model cannot be exported, or the file would not agree with `predict`.
     """
     import_runtime()  # before torch can import it, and before any slow work
-    add_model = _choose_converter(subject)
     schema = subject.schema
     columns = describe_columns(schema.inputs, subject.preparation)
-    rows = InventedRows(columns, schema.window)
+    add_model = _choose_converter(subject)
+    rows = InventedRows(columns, schema.window, subject.preparation.options.batch_size)
     expected = predict_invented_rows(subject, rows)
 
     graph = Graph()
@@ -63,15 +68,19 @@ def _choose_converter(subject: Subject) -> Callable[[Graph, Any, str], str]:
         from roleml.library.export.linear_model import add_linear_model
 
         return add_linear_model
-    is_keras = _is_instance(model, "roleml.library.frameworks.keras.model", "KerasModel")
+    if _is_instance(model, "roleml.library.frameworks.keras.model", "KerasModel"):
+        if not model.is_on_torch:
+            raise ValueError(_NEEDS_TORCH_BACKEND)
+        from roleml.library.export.keras_model import add_keras_model
+
+        return partial(add_keras_model, example=_usual_inputs(subject))
     if _is_instance(model, "roleml.library.models.torch.base", "SimpleTorchModel"):
         from roleml.library.export.torch_module import add_module
 
         return partial(add_module, example=_usual_inputs(subject))
-    name = "a Keras model" if is_keras else f"a model of the class {type(model).__name__}"
     raise ValueError(
-        f"{name} cannot be exported, only 'mlp', scikit-learn's linear models, and torch and Lightning "
-        "modules; serve it with the recipe in examples/serving"
+        f"a model of the class {type(model).__name__} cannot be exported, only 'mlp', scikit-learn's linear "
+        "models, and torch, Lightning and Keras models; use 'predict'"
     )
 
 

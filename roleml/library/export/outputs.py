@@ -54,7 +54,8 @@ def add_outputs(graph: Graph, subject: Subject, x: str, scores: str, shape: tupl
 
 def _with_both_classes(graph: Graph, scores: str) -> str:
     """Return two columns. A model of two classes may have one output, which is for the second class."""
-    return graph.with_complement(graph.apply("Gather", scores, [-1], axis=1))
+    complement = graph.apply("Sub", 1.0, scores)
+    return graph.apply("Gather", graph.apply("Concat", complement, scores, axis=1), [-2, -1], axis=1)
 
 
 def _add_best_class(graph: Graph, classes: list[object], scores: str, width: int) -> str:

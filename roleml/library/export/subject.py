@@ -35,17 +35,14 @@ class Subject:
     scores: Callable[[Any], Array]
 
 
-def check_exportable(model: Any, preparation: Preparation | None) -> None:
+def check_exportable(model: Any, preparation: Preparation | None, *, can_predict: bool) -> None:
     """Raise ValueError if a model's inputs are not columns, or if the user's code prepares them."""
     if isinstance(model, Forest):
-        raise ValueError(  # noqa: TRY004  # like each other model that cannot be exported
-            "boosted trees cannot be exported to ONNX; load model.json from the run's folder with XGBoost, "
-            "which exists for many languages"
-        )
+        raise _trees_error(model)
     if preparation is None:
         raise ValueError(f"this run has no description of its inputs, and {_ONLY_TABLES}; use its 'model'")
     schema, options = preparation.schema, preparation.options
-    advice = "use 'predict', or convert the run's 'model' with its own framework"
+    advice = "use 'predict'" if can_predict else "use its 'model'"
     if not (schema.inputs and schema.shape) or options.raw or preparation.of_files:
         samples = "arrays" if schema.shape else "texts or raw batches"
         if preparation.of_files:
@@ -56,5 +53,13 @@ def check_exportable(model: Any, preparation: Preparation | None) -> None:
         if step:
             raise ValueError(
                 f"an ONNX file cannot apply the run's {name!r}, which is Python code; train on a table that "
-                "needs no such step, or use 'predict'"
+                f"needs no such step, or {advice}"
             )
+
+
+def _trees_error(forest: Forest) -> ValueError:
+    """Return the error for boosted trees. It names XGBoost only if no option changes the rows."""
+    advice = "use 'predict'"
+    if not any(forest.reading.get(name) for name in ("bad_lines", "missing", "rename", "valid")):
+        advice += ", or load model.json from the run's folder with XGBoost, which exists for many languages"
+    return ValueError(f"boosted trees cannot be exported to ONNX; {advice}")

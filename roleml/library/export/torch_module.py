@@ -19,11 +19,14 @@ from roleml.library.data.common.reader_tools import Array
 from roleml.library.export.graph import OPSET, Graph
 from roleml.library.export.runtime import run_batches
 from roleml.library.models.arrays import as_array
+from roleml.library.models.recognition import is_keras_model
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.calls import prediction_in
 from roleml.library.models.torch.copies import copy_module
 
-_ADVICE = "change its 'forward', or serve it with the recipe in examples/serving"
+_ADVICE = "change the model's code, or use 'predict'"
+#: the numbers in the largest batch on which a converted module is tried
+_LARGE_BATCH_NUMBERS = 2**15
 #: the functions with which a model may turn its module's outputs into `scores`
 _LINKS: dict[str, Callable[[torch.Tensor], torch.Tensor]] = {
     "Identity": torch.clone,
@@ -48,16 +51,24 @@ class _FlatPrediction(nn.Module):
 
 def add_module(graph: Graph, model: SimpleTorchModel, x: str, example: Array) -> str:
     """Return the model's `scores`. `example` is a batch of inputs. Raise ValueError if torch cannot do it."""
-    module = _FlatPrediction(copy_module(model.module)).cpu().eval()
+    module = model.module
+    if not any(map(is_keras_model, module.modules())):  # Keras ignores `eval`, and cannot copy every class
+        module = copy_module(module).cpu().eval()
+    scores = as_array(model.scores(example))  # type: ignore[attr-defined]
+    link = _find_link(_FlatPrediction(module), torch.tensor(example), scores)
+    outputs = add_prediction(graph, module, x, example)
+    return graph.sigmoid(outputs) if link == "Sigmoid" else graph.apply(link, outputs)
+
+
+def add_prediction(graph: Graph, module: nn.Module, x: str, example: Array) -> str:
+    """Return a module's prediction for a batch of any size, as a row of doubles for each sample."""
+    module = _FlatPrediction(module)
     batch = torch.tensor(example)
-    link = _find_link(module, batch, as_array(model.scores(example)))  # type: ignore[attr-defined]
     x = graph.reshape(x, example.shape[1:])
     for_any_batch = _convert_for_any_batch(module, batch)
     if for_any_batch is None:
-        outputs = graph.apply("Flatten", graph.apply_to_each(_convert(module, batch[:1], None).graph, x))
-    else:
-        outputs = graph.insert(for_any_batch.graph, x)
-    return graph.sigmoid(outputs) if link == "Sigmoid" else graph.apply(link, outputs)
+        return graph.apply("Flatten", graph.apply_to_each(_convert(module, batch[:1], None).graph, x))
+    return graph.insert(for_any_batch.graph, x)
 
 
 def _find_link(module: nn.Module, batch: torch.Tensor, scores: Array) -> str:
@@ -67,15 +78,16 @@ def _find_link(module: nn.Module, batch: torch.Tensor, scores: Array) -> str:
     if outputs.numel() != scores.size:
         raise ValueError(f"the module cannot be exported, since its outputs are not one row each; {_ADVICE}")
     differences = {
-        name: np.abs(link(outputs).numpy() - scores.reshape(outputs.shape)).max()
+        name: np.abs(as_array(link(outputs)) - scores.reshape(outputs.shape)).max()
         for name, link in _LINKS.items()
     }
     return min(differences, key=differences.__getitem__)
 
 
 def _convert_for_any_batch(module: nn.Module, batch: torch.Tensor) -> onnx.ModelProto | None:
-    """Return None if the result only suits this size of batch. Torch takes `len(x)` for a constant."""
-    sizes = [1, len(batch) + 1]
+    """Return None if the result only suits some sizes of batch. Torch takes `len(x)` for a constant."""
+    large_size = max(len(batch) + 1, _LARGE_BATCH_NUMBERS // batch[0].numel())
+    sizes = [1, 2, large_size]
     try:
         converted = _convert(module, batch, {0: torch.export.Dim.AUTO})
         name = converted.graph.input[0].name
@@ -102,8 +114,7 @@ def _convert(module: nn.Module, batch: torch.Tensor, dynamic_axes: dict[int, Any
                 verbose=False,
             )
     except torch.onnx.OnnxExporterError as error:
-        cause = str(error.__cause__ or error).strip().partition("\n")[0]
-        raise ValueError(f"torch cannot convert the module to ONNX ({cause}); {_ADVICE}") from error
+        raise ValueError(f"torch cannot convert the module to ONNX ({_cause_of(error)}); {_ADVICE}") from error
     assert program is not None
     converted: onnx.ModelProto = program.model_proto
     for each in _with_subgraphs(converted.graph):
@@ -115,6 +126,14 @@ def _convert(module: nn.Module, batch: torch.Tensor, dynamic_axes: dict[int, Any
                     f"ONNX; {_ADVICE}"
                 )
     return converted
+
+
+def _cause_of(error: BaseException) -> str:
+    """Return the first line of the error behind one of the converter."""
+    cause = error.__cause__ or error
+    while isinstance(cause.__context__, type(cause)):  # Keras raises it again, and may lose its text
+        cause = cause.__context__
+    return str(cause).strip().partition("\n")[0]
 
 
 def _with_subgraphs(graph: onnx.GraphProto) -> Iterator[onnx.GraphProto]:

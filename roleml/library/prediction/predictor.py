@@ -272,8 +272,9 @@ class Predictor:
     def export(self, file: str | os.PathLike[str], *, series: str | None = None) -> dict[str, Any]:
         """Write an ONNX file that takes raw columns by name, and gives the results of `predict`.
 
-        This needs the extra `onnx`. It covers `mlp`, scikit-learn's linear models, and torch and Lightning
-        modules, on tables and windows. The file is compared with `predict`, and then replaced atomically.
+        This needs the extra `onnx`. It covers `mlp`, scikit-learn's linear models, torch and Lightning
+        modules, and Keras models on the torch backend, on tables and windows.
+        The file is compared with `predict`, and then replaced atomically.
         Return its contract, which its metadata also have: the inputs, the outputs, the window and the run.
 
         Args:
@@ -294,7 +295,7 @@ class Predictor:
 
     def _export_subject(self, series: str | None) -> Subject:
         """Return the model for an export, with the scales and the threshold of one device or series."""
-        check_exportable(self._model, self.preparation)
+        check_exportable(self._model, self.preparation, can_predict=self._can_predict)
         preparation = self._preparation()
         if not has_scores(self._model):
             raise ValueError("the model's outputs are neither classes nor numbers; use 'predict'")
@@ -338,12 +339,18 @@ class Predictor:
                 "untrained; name a simulated client, as in run.for_client(NAME), federated.load(..., "
                 f"client=NAME) or --client NAME. On real sites, {WHERE_SITES_KEEP_MODELS}"
             )
-        preparation = self.preparation
-        if preparation is not None and self.gives_answers:
-            return preparation
-        if preparation is None or preparation.schema.task == "text" or not hasattr(self._model, "scores"):
+        if self.preparation is None or not self._can_predict:
             raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
-        return preparation
+        return self.preparation
+
+    @property
+    def _can_predict(self) -> bool:
+        """True if a model with a `preparation` answers in `predict`."""
+        if self.preparation is None:
+            return False
+        if self.gives_answers:
+            return True
+        return self.preparation.schema.task != "text" and hasattr(self._model, "scores")
 
     def _batches(self, samples: Any) -> Iterator[tuple[Any, int]]:
         """Yield the inputs of a torch module, each batch with its number of samples."""

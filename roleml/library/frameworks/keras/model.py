@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 
@@ -443,14 +443,14 @@ class KerasModel:
     def scores(self, x: Any) -> Any:
         """Return the probabilities of the classes, in the second dimension, or the predicted numbers."""
         outputs = self._outputs(x).astype(np.float64)
-        if self._task == "regression" and not self.predicts_one_class:
+        activation = self.score_activation
+        if activation == "identity":
             return outputs
         if outputs.ndim == 1:
             outputs = outputs[:, None]
-        has_one_class = self._task == "classification" or self.predicts_one_class
-        if self._gives_probabilities():
+        if activation == "clip":
             probabilities = outputs.clip(0, 1)
-        elif has_one_class and self._width > 1:
+        elif activation == "softmax":
             probabilities = np.exp(outputs - np.logaddexp.reduce(outputs, axis=-1, keepdims=True))
         else:
             probabilities = np.exp(-np.logaddexp(0, -outputs))
@@ -460,10 +460,31 @@ class KerasModel:
             probabilities = np.concatenate([1 - probabilities, probabilities], axis=-1)
         return np.moveaxis(probabilities, -1, 1)
 
+    @property
+    def score_activation(self) -> Literal["identity", "clip", "softmax", "sigmoid"]:
+        """The function that turns the model's outputs into `scores`. "clip" limits them to 0 and 1."""
+        if self._task == "regression" and not self.predicts_one_class:
+            return "identity"
+        if self._gives_probabilities():
+            return "clip"
+        has_one_class = self._task == "classification" or self.predicts_one_class
+        return "softmax" if has_one_class and self._width > 1 else "sigmoid"
+
+    @property
+    def is_on_torch(self) -> bool:
+        """True if Keras uses the torch backend, on which the model is also a torch module."""
+        return is_instance_by_name(self.network, "torch.nn", "Module")
+
+    @contextmanager
+    def using_network(self) -> Iterator[Any]:
+        """Yield the Keras model whose outputs become the `scores`. Other threads wait meanwhile."""
+        with self._in_use():
+            yield self._predicting
+
     def _outputs(self, x: Any) -> Any:
         """Return the model's outputs for a batch in inference mode, as an array."""
         with self._in_use():
-            if not is_instance_by_name(self.network, "torch.nn", "Module"):
+            if not self.is_on_torch:
                 return self._predicting.predict_on_batch(self._inputs(x))
             import torch
 
@@ -542,8 +563,7 @@ class KerasModel:
         differ. With `steps_per_execution`, it uses up batches.
         """
         self._has_built_metrics = True
-        is_on_torch = is_instance_by_name(self.network, "torch.nn", "Module")
-        if (is_on_torch and self._loss is not None) or self.network.steps_per_execution > 1:
+        if (self.is_on_torch and self._loss is not None) or self.network.steps_per_execution > 1:
             state = self.state_dict()
             with rng_state.preserved():
                 self.network.evaluate(*batch, verbose=0)
