@@ -114,7 +114,9 @@ def _convert(module: nn.Module, batch: torch.Tensor, dynamic_axes: dict[int, Any
                 verbose=False,
             )
     except torch.onnx.OnnxExporterError as error:
-        raise ValueError(f"torch cannot convert the module to ONNX ({_cause_of(error)}); {_ADVICE}") from error
+        raise ValueError(
+            f"torch cannot convert the module to ONNX ({_cause_of(error)}); {_ADVICE}"
+        ) from error
     assert program is not None
     converted: onnx.ModelProto = program.model_proto
     for each in _with_subgraphs(converted.graph):
