@@ -214,12 +214,25 @@ class Mixing(nn.Linear):
         return super().forward(x - x.mean(dim=0))
 
 
-def keras_model() -> Any:
-    import keras
+class Untrained:
+    """A model of a framework that RoleML does not know. It cannot predict."""
 
-    model = keras.Sequential([keras.Input((1,)), keras.layers.Dense(1)])
-    model.compile("sgd", "mse")
-    return model
+    def train(self, batches: Any, **options: Any) -> dict[str, float]:
+        return {"loss": 0.0}
+
+    def test(self, batches: Any) -> dict[str, float]:
+        return {"loss": 0.0}
+
+    def get_params(self) -> dict[str, np.ndarray]:
+        return {"weight": np.zeros(1)}
+
+    def set_params(self, params: Any) -> None:
+        pass
+
+
+class Constant(Untrained):
+    def scores(self, x: np.ndarray) -> np.ndarray:
+        return np.zeros((len(x), 1))
 
 
 def long(*values: Any) -> Any:
@@ -242,17 +255,52 @@ def long(*values: Any) -> Any:
         ("mlp", {"rename": {"temp": {"1.5": 2, "1.50": 3}}}, "'1.5' and '1.50' are the same number"),
         long(Branching(1, 1), {}, "torch cannot convert the module"),
         long(Mixing(1, 1), {}, "does not agree with 'predict'"),
-        long(keras_model, {}, "a Keras model cannot be exported.* examples/serving"),
     ],
 )
-def test_other_models_and_steps_are_rejected(model: Any, options: dict, message: str, monkeypatch) -> None:
-    monkeypatch.setenv("KERAS_BACKEND", "torch")
+def test_other_models_and_steps_are_rejected(model: Any, options: dict, message: str) -> None:
     pumps().to_csv("log.csv", index=False)
     run = federated.train(model, "log.csv", target="load", columns=["temp"], **SHORT, **options)
     FILE.write_text("earlier")
     with pytest.raises(ValueError, match=message):
         run.export(FILE)
     assert FILE.read_text() == "earlier"
+
+
+LIVE_LOG = {"window": 2, "time_column": "time", "resample": "1min", "bad_lines": "skip", "latest": 100}
+
+
+@pytest.mark.filterwarnings("ignore::sklearn.exceptions.ConvergenceWarning")
+@pytest.mark.parametrize(
+    ("model", "options", "advice"),
+    [
+        ("trees", {"valid": {"temp": [5, 7]}}, "use 'predict'"),
+        ("trees", {"bad_lines": "skip"}, "use 'predict'"),
+        (MLPRegressor(hidden_layer_sizes=[3]), LIVE_LOG, "train the model 'mlp' instead, or use 'predict'"),
+        (make_pipeline(PolynomialFeatures(), Ridge()), LIVE_LOG, "train without that step, or use 'predict'"),
+        (Constant, LIVE_LOG, "use 'predict'"),
+        long(Branching(2, 1), {"columns": ["temp", "time"], "bad_lines": "skip"}, "or use 'predict'"),
+    ],
+)
+def test_a_refusal_names_no_way_that_ignores_the_options(model: Any, options: dict, advice: str) -> None:
+    pumps().to_csv("log.csv", index=False)
+    run = federated.train(model, "log.csv", target="load", **SHORT, **{"columns": ["temp"], **options})
+    with pytest.raises(ValueError, match=f"{advice}$"):
+        run.export(FILE)
+    assert run.predict("log.csv")
+
+
+@pytest.mark.parametrize("model", ["mlp", make_pipeline(Ridge())])
+def test_the_models_that_a_refusal_recommends_export_a_live_log(model: Any) -> None:
+    run = federated.train(model, pumps(), target="load", columns=["temp"], **SHORT, **LIVE_LOG)
+    run.export(FILE)
+    assert_file_predicts_alike(FILE, run, pumps())
+
+
+def test_a_model_that_cannot_predict_is_not_sent_to_predict() -> None:
+    run = federated.train(Untrained, (np.eye(40), np.arange(40) % 2), metric="loss", **SHORT)
+    with pytest.raises(ValueError, match=r"trained on arrays.*; use its 'model'$"):
+        run.export(FILE)
+    assert isinstance(run.model, Untrained)
 
 
 def test_a_model_on_arrays_is_rejected() -> None:

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.one_try("code"), pytest.mark.slow, pytest.mark.extra]
 RUNS_ALL = bool(os.environ.get("ROLEML_ALL_TASKS"))
 NAMES = sorted(file.stem.removesuffix("_checks") for file in Path(__file__).parent.glob("*_checks.py"))
 #: These files share a process, since each would spend a third of its time on importing the same frameworks.
-TOGETHER = ["contract", "released", "road"]
+TOGETHER = ["contract", "export", "released", "road"]
 
 
 def shards(backend: str, names: list[str], count: int = 1, marks: str = "") -> list[Any]:
