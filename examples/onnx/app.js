@@ -18,7 +18,8 @@ for (; ; await sleep(500)) {
     contract = JSON.parse(bytes.subarray(bytes.lastIndexOf('{"format":'))); // the contract ends the file
   }
   const stepMs = Math.round(contract.step * 1000) || stop(`${model} has no step; train with resample`);
-  const rows = (await readRows(log, contract)).map(({ time, cell }) => ({ cell, step: Math.floor(time / stepMs) }));
+  const spanMs = (contract.window + 1) * stepMs; // a window, and the unfinished step
+  const rows = (await readRows(log, contract, spanMs)).map(({ time, cell }) => ({ cell, step: Math.floor(time / stepMs) }));
   const begin = rows.findLast((row, at) => !at || Math.abs(row.step - rows[at - 1].step) > contract.gap_steps);
   if (!begin) continue;
   // The newest step is unfinished, which misleads an anomaly model. Files of RoleML 1.3.0 lack the key.

@@ -18,10 +18,18 @@ function parseTime(cell) {
   return dayExists ? Date.parse(`${day}T${clock}${offsetHours}:${offsetMinutes}`) : NaN;
 }
 
-/** Returns the latest rows, each with its `time` and a function `cell` that takes the name of a column. */
-export async function readRows(file, contract) {
+/** Returns at least the rows of the latest `spanMs`, each with its `time` and a function `cell` that takes a column's name. */
+export async function readRows(file, contract, spanMs) {
+  for (let bytes = TAIL_BYTES; ; bytes *= 2) {
+    const start = Math.max(statSync(file).size - bytes, 0);
+    const rows = await readRowsFrom(start, file, contract);
+    if (start === 0 || rows.some(({ time }) => Math.abs(rows.at(-1).time - time) > spanMs)) return rows;
+  }
+}
+
+async function readRowsFrom(start, file, contract) {
   const names = (await readLines(file, { end: 9999 }))[0].split(",");
-  const tail = await readLines(file, { start: Math.max(statSync(file).size - TAIL_BYTES, 0) });
+  const tail = await readLines(file, { start });
   const lines = tail.slice(1, -1).filter(Boolean); // the first may lack its beginning, and the last its end
   const rows = lines.map((line) => {
     const cells = line.split(",");

@@ -15,6 +15,7 @@ from roleml.shared.posix_rights import (
     ACCESS_LIST,
     DEFAULT_LIST,
     group_differs_from_others,
+    only_for_reading,
     read_list,
     try_to_set_group,
     with_group_named,
@@ -86,6 +87,8 @@ def _add_list(folder: Path, path: Path, attribute: str, group_to_name: int | Non
     """
     with suppress(OSError):  # the modes may still work
         of_folder = read_list(folder, attribute)
+        if attribute == ACCESS_LIST:  # the path's own mask may allow more than the folder's
+            of_folder = only_for_reading(of_folder)
         if of_folder:
             entries = of_folder | read_list(path, attribute)
             if group_to_name is not None:

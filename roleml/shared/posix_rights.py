@@ -19,9 +19,12 @@ _HEADER = struct.pack("<I", 2)
 #: an entry's tag, rights, and user or group
 _ENTRY = struct.Struct("<HHI")
 _NO_ID = 0xFFFFFFFF
+_OWNER = (0x01, _NO_ID)
 _OWNING_GROUP = (0x04, _NO_ID)
 _NAMED_GROUP_TAG = 0x08
+_MASK = (0x10, _NO_ID)
 _OTHERS = (0x20, _NO_ID)
+_READ_AND_SEARCH = 0o5
 
 
 def try_to_set_group(path: Path, group: int) -> bool:
@@ -63,6 +66,12 @@ def write_list(path: Path, entries: AccessList, attribute: str = ACCESS_LIST) ->
             os.setxattr(path, attribute, _HEADER + b"".join(packed))
         elif read_list(path, attribute):
             os.removexattr(path, attribute)
+
+
+def only_for_reading(entries: AccessList) -> AccessList:
+    """Return a list in which users and groups have only those rights to read that its mask lets through."""
+    limit = entries.get(_MASK, _READ_AND_SEARCH) & _READ_AND_SEARCH
+    return {key: rights if key in (_OWNER, _OTHERS) else rights & limit for key, rights in entries.items()}
 
 
 def with_group_named(entries: AccessList, group: int) -> AccessList:

@@ -158,6 +158,16 @@ def test_the_application_waits_if_the_last_whole_step_has_no_answer(minutes: Any
         assert_next_answer(app, run.predict(LOG, latest=2)[0])
 
 
+def test_the_application_reads_a_fast_log_as_far_back_as_its_window(exported) -> None:
+    run, file = exported["anomaly"]
+    times = pd.date_range("2026-01-01", "2026-01-01 00:20:30", freq="20ms")
+    rising = np.linspace(50, 70, len(times))
+    pd.DataFrame({"time": times, "temp": rising, "vibration": 20.0}).to_csv(LOG, index=False)
+    assert LOG.stat().st_size > 20 * 100_000, "the first reading of 200 kB has fewer than two steps"
+    with start_app(file) as app:
+        assert_next_answer(app, run.predict(LOG, latest=2)[0])
+
+
 def test_only_an_anomaly_model_asks_its_caller_for_whole_steps(exported) -> None:
     for name, (_, file) in exported.items():
         contract = contract_in(file)

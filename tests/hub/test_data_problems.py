@@ -245,38 +245,39 @@ def test_only_the_owner_learns_that_a_few_marked_rows_raise_a_delivered_threshol
 ) -> None:
     def deliver(number: int, *settings: str) -> Any:
         assert main(["submit", str(file), "--broker", world.urls["alice"], "--watch", *settings]) == 0
-        newest = model / "newest.txt"
-        world.until(lambda: newest.exists() and f"run-{number}-" in newest.read_text())
-        return federated.load(model)
+        models = [tmp_path / f"roleml-{site}/delivered/alice/wear" for site in sites]
+        newest = [model / "newest.txt" for model in models]
+        world.until(lambda: all(each.exists() and f"run-{number}-" in each.read_text() for each in newest))
+        return [federated.load(model) for model in models]
 
+    def assert_threshold(model: Any, ends: list[int]) -> None:
+        threshold, expected = threshold_of(model, table, ends)
+        assert threshold == expected
+
+    sites = ["site-silent", "site-reporting"]
     table = with_fault(pump(0), [360, 361])
-    table.to_csv(tmp_path / "north.csv", index=False)
-    model = tmp_path / "roleml-north/delivered/alice/wear"
-    training = {
-        "model": "mlp",
-        "data": "log",
-        "target": False,
-        "window": 5,
-        "anomalies": "fault",
-        "rounds": 1,
-    }
+    table.to_csv(tmp_path / "log.csv", index=False)
+    all_ends = list(range(VALIDATION, TEST))
+    training = {"model": "mlp", "data": "log", "target": False, "window": 5, "anomalies": "fault"}
+    training["rounds"] = 1
     file = write(tmp_path / "nightly.yaml", {"federated": training, "fleet": {"deliver_as": "wear"}})
-    with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, tmp_path, ["north"]) as world:
-        world.configure("north", data={"log": "north.csv"}, min_count=5)
-        world.start_all("hub", "north")
-        threshold, expected = threshold_of(deliver(2), table, list(range(VALIDATION, TEST)))
-        assert threshold == expected
-        assert world.log("north").count(RAISED) == 2, "from the training, and from the delivery"
+    with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, tmp_path, sites) as world:
+        world.configure("site-silent", data={"log": "log.csv"}, min_count=5)
+        world.configure("site-reporting", data={"log": "log.csv"}, min_count=5, report_data_problems=True)
+        world.start_all("hub", *sites)
+        for model in deliver(2):
+            assert_threshold(model, all_ends)
+        assert world.log("site-silent").count(RAISED) == 2, "from the training, and from the delivery"
 
-        normal = normal_ends(table, range(VALIDATION, TEST))
-        threshold, expected = threshold_of(deliver(4, "--set", f"{OPTION}=true"), table, normal)
-        assert threshold == expected
-        assert world.log("north").count(RAISED) == 2
+        silent, reporting = deliver(4, "--set", f"{OPTION}=true")
+        assert_threshold(silent, normal_ends(table, all_ends))
+        assert world.log("site-silent").count(RAISED) == 2
+        assert_threshold(reporting, all_ends)  # else its ended alarms could tell the two runs apart
+        assert "under 'report_data_problems'" in world.log("site-reporting")
         assert RAISED not in world.log("hub") + "".join(capsys.readouterr())
-    at_hub = [
-        each
-        for each in tmp_path.rglob("*")
-        if each.is_file() and "north" not in str(each.relative_to(tmp_path))
-    ]
-    assert at_hub
-    assert not [each for each in at_hub if RAISED.encode() in each.read_bytes()]
+    files = [each for each in tmp_path.rglob("*") if each.is_file()]
+    with_warning = {
+        each.relative_to(tmp_path).parts[0] for each in files if RAISED.encode() in each.read_bytes()
+    }
+    assert with_warning
+    assert all("site-" in name for name in with_warning)

@@ -58,18 +58,20 @@ def calibrate(folder: Path) -> None:
         return
     reading = next(iter(readings_in(run.own)))
     if not (folder / CALIBRATION).exists():  # after a rollback, the model keeps its calibration
-        write_calibrations(folder, {OWN: _measure(predictor, reading)})
+        # Ended alarms depend on the threshold, and the rule `report_data_problems` sends them to the hub.
+        measured = _measure(predictor, reading, leaves_site=settings.report_data_problems)
+        write_calibrations(folder, {OWN: measured})
     if (folder / IN_USE).is_dir():  # if this fails, the site logs why, and still stores the model
         _compare_alarms(folder, predictor, model, reading)
 
 
-def _measure(predictor: Predictor, reading: Mapping[str, Any]) -> Calibration:
+def _measure(predictor: Predictor, reading: Mapping[str, Any], *, leaves_site: bool) -> Calibration:
     data = read_configured(
         {name: value for name, value in reading.items() if name not in ("part", SHUFFLED_AS)}
     )
     if not isinstance(data, SeriesData) or not data.schema.reconstructs:
         raise ValueError("the run has not learnt to reconstruct this site's data")
-    return predictor.measure_calibration(data)
+    return Calibration.measure(predictor._model, data, leaves_site=leaves_site)
 
 
 def _compare_alarms(

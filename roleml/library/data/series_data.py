@@ -428,7 +428,7 @@ class SeriesData(Data):
             for client in range(len(self.clients)) if self.clients else [None]:
                 for series in [None] if self.calibrated_series is None else self.trained_series(client):
                     split, indices = self.threshold_samples(client, series)
-                    if self._marked_rows.are_in_sample[indices].any():
+                    if self._marked_rows.has_marked_row[indices].any():
                         has_option = bool(self.options.threshold_without_anomalies)
                         return [raised_threshold_warning(split, has_option=has_option)]
         return []

@@ -42,10 +42,12 @@ class MarkedRows:
         marked_so_far = np.cumsum(has_marked_value)
         marked_before_window = np.pad(marked_so_far, (self._window, 0))[: len(marks)]
         #: True for each sample that has a marked row, or a value that is carried forward from one
-        self.are_in_sample = marked_so_far > marked_before_window
+        self.has_marked_row = marked_so_far > marked_before_window
 
     def choose_normal(self, validation: Array, training: Array, *, leaves_site: bool) -> ThresholdSamples:
-        """Do as `choose_split`, among the samples without a marked row. If there are none, all count.
+        """Return the validation samples without a marked row, or else the training samples without one.
+
+        If each sample has a marked row, all count.
 
         `leaves_site` is True if the hub gets a result that depends on the threshold. Then all samples count
         if a comparison with a run without the option would reveal fewer rows than a site's `min_count`.
@@ -57,19 +59,20 @@ class MarkedRows:
         filtered = [validation] if normal.split == "validation" else [validation, training]
         if leaves_site and any(map(self._has_small_group, filtered)):
             warn_owner(
-                "the rule 'min_count' keeps a few marked rows in the threshold by which the test counts "
-                "flags; the threshold that this site stores leaves them out"
+                "the marked or the normal samples are too few for the rule 'min_count', so all count for the "
+                "test's flagged share, and under 'report_data_problems' for a delivered model's threshold, "
+                "which may then miss faults"
             )
             return usual
         return normal
 
     def _without_marked(self, indices: Array) -> Array:
-        return np.asarray(indices[~self.are_in_sample[indices]])
+        return np.asarray(indices[~self.has_marked_row[indices]])
 
     def _has_small_group(self, indices: Array) -> bool:
         """Return True if samples have marked rows, and these rows or either kind of sample are too few."""
         least = floors().least_rows
-        marked_samples = np.count_nonzero(self.are_in_sample[indices])
+        marked_samples = np.count_nonzero(self.has_marked_row[indices])
         if least == 1 or not marked_samples:
             return False
         normal_samples = len(indices) - marked_samples
