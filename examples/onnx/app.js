@@ -30,7 +30,7 @@ for (; ; await sleep(500)) {
   if (steps[0] < begin.step || !groups.at(-1).length) continue; // no window spans a gap, or ends with an empty step
   const inputs = contract.inputs.map(({ name, valid: [low, high] = [], missing = [] }) => {
     const isValid = (value) => value >= (low ?? -Infinity) && value <= (high ?? Infinity) && !missing.includes(value);
-    const means = groups.map((group) => mean(group.map((row) => parseFloat(row.cell(name))).filter(isValid)));
+    const means = groups.map((group) => mean(group.map((row) => parseFloat(row.cell(name))).filter(isFinite).filter(isValid)));
     return [name, new Tensor("float64", means, [1, contract.window])];
   });
   const outputs = Object.values(await session.run(Object.fromEntries(inputs))).map(({ data }) => data.join(" "));

@@ -66,6 +66,7 @@ class CaveatKind(str, Enum):
     FLAGS_NOT_MEASURED = "flags-not-measured"
     FLAGS_NEED_SECURE_SUM = "flags-need-secure-sum"
     FLAGS_MAY_BE_MISSING = "flags-may-be-missing"
+    FLAGS_MAY_BE_TOO_FEW = "flags-may-be-too-few"
 
 
 class SiteAbsence(str, Enum):
@@ -234,6 +235,10 @@ _TEXTS = {
     CaveatKind.FLAGS_MAY_BE_MISSING: (
         "a flagged share may lack some sites: under the privacy rule 'min_count' of {sites}, a site adds "
         "nothing to it if only a few of its samples are flagged, or only a few are not"
+    ),
+    CaveatKind.FLAGS_MAY_BE_TOO_FEW: (
+        "the flagged shares may be too low: under the privacy rule 'min_count' of {sites}, a site with only "
+        "a few marked rows counts its flags as without 'threshold_without_anomalies'"
     ),
     CaveatKind.CLASSES_NOT_TESTED: (
         "the scores include no samples of {names}, so they do not show whether the model recognises any"

@@ -77,7 +77,7 @@ def test_each_window_with_a_marked_row_is_left_out(rows: list[int], stride: int)
     ends = [end for end in range(4, TEST, stride) if end >= VALIDATION]
     normal = normal_ends(table, ends)
     assert threshold_samples(table, stride=stride) == ("validation", normal)
-    assert not read(table, **READING, stride=stride).threshold_warnings
+    assert RAISED not in str(read(table, **READING, stride=stride).threshold_warnings)
     without_option = read(table, **READING | {OPTION: None}, stride=stride)
     assert bool(without_option.threshold_warnings) == (normal != ends)
 
@@ -134,6 +134,13 @@ def test_all_windows_count_with_a_warning_if_each_has_a_marked_row() -> None:
     assert threshold_samples(table) == ("validation", list(range(VALIDATION, TEST)))
     (warning,) = read(table, **READING).threshold_warnings
     assert "no sample without a marked row" in warning
+
+
+@pytest.mark.parametrize(("normal_windows", "is_warned"), [(19, True), (20, False), (0, False)])
+def test_a_threshold_from_a_few_remaining_windows_is_a_warning(normal_windows: int, is_warned: bool) -> None:
+    table = with_fault(pump(0), range(VALIDATION + normal_windows, TEST))
+    warnings = read(table, **READING).threshold_warnings
+    assert ["fewer than 20 validation samples" in each for each in warnings] == [True] * is_warned
 
 
 @pytest.mark.parametrize("options", [{"by": "pump"}, {"series": "pump", "calibrate": "series", "clients": 1}])

@@ -96,6 +96,18 @@ def test_a_last_step_with_its_usual_readings_gets_no_warning(counts, latest, pre
     assert predict("anomaly", pump_log(counts), latest)[1] == []
 
 
+@pytest.mark.parametrize(("values", "is_warned"), [(0, False), (2, True), (30, False)])
+def test_a_row_without_any_value_is_not_a_reading(values, is_warned, predict):
+    table = pump_log(WHOLE)
+    table.loc[len(table) - 60 + values :, ["current", "flow"]] = np.nan
+    assert len(predict("anomaly", table, latest=1)[1]) == is_warned
+
+
+def test_the_warning_does_not_recommend_a_step_that_has_lost_its_readings(predict):
+    (warning,) = predict("anomaly", pump_log([*WHOLE, 1, 2]), latest=2)[1]
+    assert "the step before it has too few as well" in warning
+
+
 @pytest.mark.parametrize("name", ["forecast", "classes"])
 def test_other_models_use_the_unfinished_step_without_a_warning(name, predict):
     (answer,), warnings = predict(name, pump_log([*WHOLE, 2]), latest=1)

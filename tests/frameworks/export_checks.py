@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import onnx
 import pandas as pd
 import pytest
 
@@ -178,9 +179,7 @@ def test_the_file_predicts_alike_for_any_batch(build: Any, options: dict, log: p
 @pytest.mark.parametrize(
     ("first", "message"),
     [
-        pytest.param(
-            lambda x: 2 * x if x.shape[0] > 100 else x, "other samples of a batch", id="large batch"
-        ),
+        pytest.param(lambda x: 2 * x if x.shape[0] > 10 else x, "other samples of a batch", id="large batch"),
         long(lambda x: x - ops.mean(x, axis=0), "other samples of a batch", id="mean of the batch"),
         long(partial(keras.random.dropout, rate=0.5), "must not be random", id="random"),
         long(lambda x: x if ops.max(x) < 100 else x / 100, "cannot convert .*data-dependent", id="branch"),
@@ -192,6 +191,14 @@ def test_a_model_without_a_right_file_is_rejected(first: Any, message: str, log:
         run.export(FILE)
     assert not FILE.exists()
     assert len(run.predict("log.csv")) == len(log)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sizes", [range(2, 5), range(500, 1000)], ids=str)
+def test_a_branch_for_other_sizes_of_batch_does_not_reach_the_file(sizes: range, log: pd.DataFrame) -> None:
+    build = subclassed(lambda x: 2 * x if sizes.start <= x.shape[0] < sizes.stop else x)
+    federated.train(build, "log.csv", **NUMBER, **SHORT).export(FILE)
+    assert "Scan" in {node.op_type for node in onnx.load(FILE).graph.node}, "it runs one sample at a time"
 
 
 ON_JAX = """

@@ -451,6 +451,14 @@ def test_a_seed_from_set_replaces_the_one_in_the_file_also_for_the_note_on_draws
         assert is_fixed == ("draws the same sites" in "".join(said)) == (seed == 5)
 
 
+def test_an_invalid_value_from_set_is_not_blamed_on_the_file(tmp_path):
+    file = tmp_path / "nightly.yaml"
+    file.write_text("federated: {model: mlp, data: patients}\nfleet: {deliver_as: wear, deliver_if: manual}")
+    with pytest.raises(ConfigError, match="deliver_if") as error:
+        Draft.read(file, None, {"fleet.deliver_if": "bogus"}, {})
+    assert file.name not in str(error.value)
+
+
 def test_trees_from_set_need_no_study(plain_nights):
     file = plain_nights.folder / "nightly.yaml"
     file.write_text("federated: {model: mlp, data: patients, target: state}")

@@ -206,6 +206,7 @@ def test_runs_with_and_without_marked_rows_in_the_threshold_differ_only_by_enoug
         assert bool(to_owner) == (not options)
         assert all(line.startswith(floors.OWNER_WARNING) for line in to_owner)
         assert RAISED not in repr(night.seen.sent)
+        assert (CaveatKind.FLAGS_MAY_BE_TOO_FEW in kinds_of(night)) == bool(options)
     assert "clients.test_flagged.marked" in shares[0]
     assert (shares[0] == shares[1]) == (marked_rows < 5)
 

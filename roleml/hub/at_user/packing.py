@@ -112,7 +112,9 @@ class Draft:
                 other_settings[name] = value
             else:
                 config = replaced(config, path, value)
-        return replace(self, config=config, settings=other_settings).with_fleet({})
+        # Without marks, an error does not blame the line of the file that `--set` has replaced.
+        checked = replace(self, config=config, marks=None, settings=other_settings).with_fleet({})
+        return replace(checked, marks=self.marks)
 
     def with_fleet(self, fleet: Mapping[str, Any]) -> Draft:
         """Return a copy with further keys in the section `fleet`. Raise ConfigError for an invalid one."""

@@ -110,7 +110,10 @@ def series_caveats(study: Study, sites: Collection[str], result: object) -> list
     if any(is_class(role, "tester") for role in roles) or not any(map(reconstructs, readings_in(roles))):
         return []
     if series.flagged:
-        return _caveats_naming({CaveatKind.FLAGS_MAY_BE_MISSING: set(sites)})
+        kinds = [CaveatKind.FLAGS_MAY_BE_MISSING]
+        if any(reading.get("threshold_without_anomalies") for reading in readings_in(roles)):
+            kinds.append(CaveatKind.FLAGS_MAY_BE_TOO_FEW)
+        return _caveats_naming({kind: set(sites) for kind in kinds})
     if find_step("secure-sum", steps_of(roles)) is None:
         return [Caveat(CaveatKind.FLAGS_NEED_SECURE_SUM)]
     return [Caveat(CaveatKind.FLAGS_NOT_MEASURED)]

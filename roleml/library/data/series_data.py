@@ -39,7 +39,6 @@ from roleml.library.data.series.threshold_samples import (
     MarkedRows,
     ThresholdSamples,
     choose_split,
-    raised_threshold_warning,
 )
 from roleml.library.data.series.timeline import count_disjoint_windows, spans
 from roleml.library.data.series.usual_steps import UsualSteps
@@ -177,7 +176,7 @@ class SeriesData(Data):
             length = self.options.window + (self.options.horizon or 0)
             site.require_disjoint_windows(count_disjoint_windows(share.indices, length, site.least_rows))
         if part == "train":
-            self.warn_site_of_raised_threshold()
+            self.warn_site_of_marked_rows()
         share.take_inputs = encoding_rows_once(share.take_inputs, share.indices)
         return share
 
@@ -402,11 +401,15 @@ class SeriesData(Data):
 
         `leaves_site` is True if the hub gets a result that depends on that threshold.
         """
-        validation = self.of_series(self.indices("validation", client), series)
-        training = self.of_series(self.indices("train", client), series)
+        validation, training = self._validation_and_training(client, series)
         if self.options.threshold_without_anomalies:
             return self._marked_rows.choose_normal(validation, training, leaves_site=leaves_site)
         return choose_split(validation, training)
+
+    def _validation_and_training(self, client: int | None, series: str | None) -> tuple[Array, Array]:
+        validation = self.of_series(self.indices("validation", client), series)
+        training = self.of_series(self.indices("train", client), series)
+        return validation, training
 
     def trained_series(self, client: int | None) -> list[str]:
         """Return the names of those `calibrated_series` that have training samples of a client, or of any."""
@@ -421,19 +424,19 @@ class SeriesData(Data):
 
     @cached_property
     def threshold_warnings(self) -> list[str]:
-        """A warning if marked rows count for the threshold of any client or series, or else none."""
+        """The distinct warnings about marked rows among the samples of any threshold."""
         if self.marks is None or 1 not in self.marks:
             return []
+        has_option = bool(self.options.threshold_without_anomalies)
+        warnings = []
         with OptionalSearch("the samples of the threshold for marked rows"):
             for client in range(len(self.clients)) if self.clients else [None]:
                 for series in [None] if self.calibrated_series is None else self.trained_series(client):
-                    split, indices = self.threshold_samples(client, series)
-                    if self._marked_rows.has_marked_row[indices].any():
-                        has_option = bool(self.options.threshold_without_anomalies)
-                        return [raised_threshold_warning(split, has_option=has_option)]
-        return []
+                    samples = self._validation_and_training(client, series)
+                    warnings.append(self._marked_rows.threshold_warning(*samples, has_option=has_option))
+        return list(dict.fromkeys(filter(None, warnings)))
 
-    def warn_site_of_raised_threshold(self) -> None:
+    def warn_site_of_marked_rows(self) -> None:
         """At a site, write the `threshold_warnings` to its own log. Elsewhere, do nothing."""
         if is_at_site():
             for warning in self.threshold_warnings:

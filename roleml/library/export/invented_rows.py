@@ -10,8 +10,7 @@ import numpy as np
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.export.columns import Column
 
-#: the limits for the number of samples
-_FEWEST_SAMPLES, _MOST_SAMPLES = 64, 1024
+_SAMPLES = 64
 #: The rows between the starts of two compared windows. These starts have no missing values, since `predict`
 #: would fill them from earlier rows.
 _STRIDE = 3
@@ -22,14 +21,12 @@ _SECONDS_PER_DAY = 86_400
 class InventedRows:
     """One series of rows, both as `predict` takes them and as the file does."""
 
-    def __init__(self, columns: Sequence[Column], window: int, batch_size: int) -> None:
-        """Invent a whole batch of `predict`, since a model may treat a large batch differently."""
-        samples = min(max(batch_size, _FEWEST_SAMPLES), _MOST_SAMPLES)
+    def __init__(self, columns: Sequence[Column], window: int) -> None:
         self._columns = columns
         self._window = window
         stride = _STRIDE if window else 1
         #: the compared samples among all that `predict` answers, and the first row of each
-        self.compared = np.arange(samples) * stride
+        self.compared = np.arange(_SAMPLES) * stride
         self._count = int(self.compared[-1]) + (window or 1)
         random = np.random.default_rng(0)
         self._values = [self._invent(column, random) for column in columns]

@@ -44,7 +44,7 @@ def write_onnx_file(subject: Subject, file: Path) -> dict[str, Any]:
     schema = subject.schema
     columns = describe_columns(schema.inputs, subject.preparation)
     add_model = _choose_converter(subject)
-    rows = InventedRows(columns, schema.window, subject.preparation.options.batch_size)
+    rows = InventedRows(columns, schema.window)
     expected = predict_invented_rows(subject, rows)
 
     graph = Graph()

@@ -53,7 +53,7 @@ def add_outputs(graph: Graph, subject: Subject, x: str, scores: str, shape: tupl
 
 
 def _with_both_classes(graph: Graph, scores: str) -> str:
-    """Return two columns. A model of two classes may have one output, which is for the second class."""
+    """Return two columns. Two outputs stay as they are. A single one, for the second class, gets 1 - p."""
     complement = graph.apply("Sub", 1.0, scores)
     return graph.apply("Gather", graph.apply("Concat", complement, scores, axis=1), [-2, -1], axis=1)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import logging
+import math
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stderr
@@ -25,8 +26,8 @@ from roleml.library.models.torch.calls import prediction_in
 from roleml.library.models.torch.copies import copy_module
 
 _ADVICE = "change the model's code, or use 'predict'"
-#: the numbers in the largest batch on which a converted module is tried
-_LARGE_BATCH_NUMBERS = 2**15
+#: the limits for the largest batch on which a converted module is tried, so that it needs little memory
+_MOST_SAMPLES, _MOST_NUMBERS = 300, 2**15
 #: the functions with which a model may turn its module's outputs into `scores`
 _LINKS: dict[str, Callable[[torch.Tensor], torch.Tensor]] = {
     "Identity": torch.clone,
@@ -52,7 +53,8 @@ class _FlatPrediction(nn.Module):
 def add_module(graph: Graph, model: SimpleTorchModel, x: str, example: Array) -> str:
     """Return the model's `scores`. `example` is a batch of inputs. Raise ValueError if torch cannot do it."""
     module = model.module
-    if not any(map(is_keras_model, module.modules())):  # Keras ignores `eval`, and cannot copy every class
+    # Keras cannot copy every class. Without a copy, `scores` puts the module itself into inference mode.
+    if not any(map(is_keras_model, module.modules())):
         module = copy_module(module).cpu().eval()
     scores = as_array(model.scores(example))  # type: ignore[attr-defined]
     link = _find_link(_FlatPrediction(module), torch.tensor(example), scores)
@@ -86,8 +88,8 @@ def _find_link(module: nn.Module, batch: torch.Tensor, scores: Array) -> str:
 
 def _convert_for_any_batch(module: nn.Module, batch: torch.Tensor) -> onnx.ModelProto | None:
     """Return None if the result only suits some sizes of batch. Torch takes `len(x)` for a constant."""
-    large_size = max(len(batch) + 1, _LARGE_BATCH_NUMBERS // batch[0].numel())
-    sizes = [1, 2, large_size]
+    large_size = min(_MOST_SAMPLES, _MOST_NUMBERS // batch[0].numel())
+    sizes = [1, 2, max(len(batch) + 1, large_size)]
     try:
         converted = _convert(module, batch, {0: torch.export.Dim.AUTO})
         name = converted.graph.input[0].name
@@ -119,6 +121,8 @@ def _convert(module: nn.Module, batch: torch.Tensor, dynamic_axes: dict[int, Any
         ) from error
     assert program is not None
     converted: onnx.ModelProto = program.model_proto
+    if dynamic_axes and _depends_on_batch_size(program, converted):
+        raise ValueError(f"the module's code depends on the size of the batch; {_ADVICE}")
     for each in _with_subgraphs(converted.graph):
         _remove_notes(each)
         for node in each.node:
@@ -130,8 +134,20 @@ def _convert(module: nn.Module, batch: torch.Tensor, dynamic_axes: dict[int, Any
     return converted
 
 
+def _depends_on_batch_size(program: torch.onnx.ONNXProgram, converted: onnx.ModelProto) -> bool:
+    """Return True if torch has followed a branch of the code that only some sizes of batch take."""
+    if program.exported_program is None:
+        return False
+    batch_axis = converted.graph.input[0].type.tensor_type.shape.dim[0].dim_param
+    return any(
+        sizes.lower > 2 or math.isfinite(sizes.upper)  # torch may set the sizes 0 and 1 apart
+        for axis, sizes in program.exported_program.range_constraints.items()
+        if str(axis) == batch_axis
+    )
+
+
 def _cause_of(error: BaseException) -> str:
-    """Return the first line of the error behind one of the converter."""
+    """Return the first line of the original error behind a converter's error."""
     cause = error.__cause__ or error
     while isinstance(cause.__context__, type(cause)):  # Keras raises it again, and may lose its text
         cause = cause.__context__

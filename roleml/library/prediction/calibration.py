@@ -65,7 +65,7 @@ class Calibration:
 
         `leaves_site` is True if the hub gets a result that depends on the threshold, such as counts of flags.
         """
-        data.warn_site_of_raised_threshold()
+        data.warn_site_of_marked_rows()
         measure_one = partial(Calibration._measure_one, model, data, client, leaves_site=leaves_site)
         if data.calibrated_series is None:
             return measure_one(None)

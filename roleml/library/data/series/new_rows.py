@@ -237,12 +237,15 @@ class _SeriesCheck:
         counts = self.windows.reading_counts
         if counts is None or not self.finds_anomalies or last_answer != self.asked.stop - 1:
             return
-        if 2 * counts[last_answer] >= _usual_reading_count(counts[self.span.start : last_answer]):
+        fewest = _usual_reading_count(counts[self.span.start : last_answer]) / 2
+        if not 0 < counts[last_answer] < fewest:  # a step without any value repeats the previous one
             return
         if self.count == 1:
             advice = "pass --latest 2 or latest=2, and use the first of two answers"
         elif self.windows.parts[last_answer - 1] == LEFT_OUT or self.steps.is_gap[last_answer]:
             advice = "the step before it has no answer, so wait for the next step"
+        elif counts[last_answer - 1] < fewest:
+            advice = "the step before it has too few as well, so wait until the window has whole steps"
         else:
             advice = "use the answer before it, which is for the last whole step"
         yield (

@@ -12,6 +12,9 @@ from roleml.library.data.series.window_source import WindowSource
 from roleml.library.data.tables.table_source import TableSource
 from roleml.library.floors import floors, warn_owner
 
+#: On average, one in N + 1 normal samples exceeds the highest score of N others.
+_FEWEST_SAMPLES = 20
+
 
 class ThresholdSamples(NamedTuple):
     """The samples of one client or series in a split."""
@@ -79,11 +82,20 @@ class MarkedRows:
         marked_rows = np.count_nonzero(self._is_marked[covered_positions(indices, self._window)])
         return bool(min(marked_rows, marked_samples) < least or 0 < normal_samples < least)
 
-
-def raised_threshold_warning(split: str, *, has_option: bool) -> str:
-    """Return the warning that marked rows are among the threshold's samples, which belong to this `split`."""
-    rows = "training" if split == "train" else split
-    finding = f"the marked anomalies in the {rows} rows raise the threshold, so later faults may be missed"
-    if has_option:
-        return f"{finding}; a client or series has no sample without a marked row, so add normal rows"
-    return f"{finding}; write 'threshold_without_anomalies: true' to leave them out"
+    def threshold_warning(self, validation: Array, training: Array, *, has_option: bool) -> str | None:
+        """Return a warning if marked rows raise the threshold of these samples, or leave too few for it."""
+        usual = choose_split(validation, training)
+        chosen = self.choose_normal(validation, training, leaves_site=False) if has_option else usual
+        rows = "training" if chosen.split == "train" else chosen.split
+        if self.has_marked_row[chosen.indices].any():
+            remedy = "write 'threshold_without_anomalies: true' to leave them out"
+            if has_option:
+                remedy = "a client or series has no sample without a marked row, so add normal rows"
+            finding = f"the marked anomalies in the {rows} rows raise the threshold"
+            return f"{finding}, so later faults may be missed; {remedy}"
+        if len(chosen.indices) < min(_FEWEST_SAMPLES, len(usual.indices)):
+            return (
+                f"without the marked rows, a threshold rests on fewer than {_FEWEST_SAMPLES} {rows} samples, "
+                "so it may cause many false alarms; raise 'validation', or add normal rows"
+            )
+        return None

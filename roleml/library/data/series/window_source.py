@@ -60,7 +60,7 @@ class WindowSource(TableSource):
     is_empty: Array | None = None
     #: for `predict` with `resample`, the count of `find_overlaps` in each step
     overlaps: Array | None = None
-    #: for `predict` with `resample`, the number of readings in each step
+    #: for `predict` with `resample`, the number of rows with any input value in each step
     reading_counts: Array | None = None
     #: True for a window that may only train, since one of its targets is interpolated
     has_invented_target: Array | None = None
