@@ -17,6 +17,7 @@ import pytest
 
 from roleml import federated
 from roleml.cli.main import main
+from roleml.library.frameworks.keras.copies import global_policy
 from tests.export.caller import assert_file_predicts_alike, run_file
 from tests.frameworks.keras_models import keras
 from tests.programs import ROOT
@@ -199,6 +200,25 @@ def test_a_branch_for_other_sizes_of_batch_does_not_reach_the_file(sizes: range,
     build = subclassed(lambda x: 2 * x if sizes.start <= x.shape[0] < sizes.stop else x)
     federated.train(build, "log.csv", **NUMBER, **SHORT).export(FILE)
     assert "Scan" in {node.op_type for node in onnx.load(FILE).graph.node}, "it runs one sample at a time"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("policy", ["mixed_float16", "mixed_bfloat16"])
+@pytest.mark.parametrize("is_global", [False, True])
+def test_mixed_precision_is_exported_as_its_refusal_advises(
+    policy: str, is_global: bool, log: pd.DataFrame
+) -> None:
+    def build(dtype: str | None) -> Any:
+        return stack(WINDOW, layers.LSTM(3, dtype=dtype), layers.Dense(3, dtype="float32"))
+
+    with global_policy(policy if is_global else None):
+        run = federated.train(partial(build, None if is_global else policy), "log.csv", **FORECAST, **SHORT)
+    with pytest.raises(ValueError, match="policy 'float32'"):
+        run.export(FILE)
+    assert not FILE.exists()
+    federated.load(run, build(None)).export(FILE)
+    found = run_file(FILE, log, np.arange(3, len(log)))["prediction"]
+    np.testing.assert_allclose(found, run.scores("log.csv"), rtol=0.02, atol=0.05)
 
 
 ON_JAX = """

@@ -26,6 +26,10 @@ from roleml.library.models.torch.calls import prediction_in
 from roleml.library.models.torch.copies import copy_module
 
 _ADVICE = "change the model's code, or use 'predict'"
+_NEEDS_FULL_PRECISION = (
+    "a Keras model with 16-bit layers cannot be exported; build the same model with the dtype policy "
+    "'float32', and export federated.load(RUN, that_model), which gives it the trained weights"
+)
 #: the limits for the largest batch on which a converted module is tried, so that it needs little memory
 _MOST_SAMPLES, _MOST_NUMBERS = 300, 2**15
 #: the functions with which a model may turn its module's outputs into `scores`
@@ -54,7 +58,7 @@ def add_module(graph: Graph, model: SimpleTorchModel, x: str, example: Array) ->
     """Return the model's `scores`. `example` is a batch of inputs. Raise ValueError if torch cannot do it."""
     module = model.module
     # Keras cannot copy every class. Without a copy, `scores` puts the module itself into inference mode.
-    if not any(map(is_keras_model, module.modules())):
+    if not _has_keras_model(module):
         module = copy_module(module).cpu().eval()
     scores = as_array(model.scores(example))  # type: ignore[attr-defined]
     link = _find_link(_FlatPrediction(module), torch.tensor(example), scores)
@@ -71,6 +75,10 @@ def add_prediction(graph: Graph, module: nn.Module, x: str, example: Array) -> s
     if for_any_batch is None:
         return graph.apply("Flatten", graph.apply_to_each(_convert(module, batch[:1], None).graph, x))
     return graph.insert(for_any_batch.graph, x)
+
+
+def _has_keras_model(module: nn.Module) -> bool:
+    return any(map(is_keras_model, module.modules()))
 
 
 def _find_link(module: nn.Module, batch: torch.Tensor, scores: Array) -> str:
@@ -126,6 +134,8 @@ def _convert(module: nn.Module, batch: torch.Tensor, dynamic_axes: dict[int, Any
     for each in _with_subgraphs(converted.graph):
         _remove_notes(each)
         for node in each.node:
+            if _casts_to_16_bits(node) and _has_keras_model(module):  # an LSTM would crash ONNX Runtime
+                raise ValueError(_NEEDS_FULL_PRECISION)
             if node.domain not in ("", "ai.onnx"):
                 raise ValueError(
                     f"the module needs the operator {node.domain}.{node.op_type}, which is not standard "
@@ -143,6 +153,15 @@ def _depends_on_batch_size(program: torch.onnx.ONNXProgram, converted: onnx.Mode
         sizes.lower > 2 or math.isfinite(sizes.upper)  # torch may set the sizes 0 and 1 apart
         for axis, sizes in program.exported_program.range_constraints.items()
         if str(axis) == batch_axis
+    )
+
+
+def _casts_to_16_bits(node: onnx.NodeProto) -> bool:
+    if node.op_type != "Cast":
+        return False
+    return onnx.helper.get_node_attr_value(node, "to") in (
+        onnx.TensorProto.FLOAT16,
+        onnx.TensorProto.BFLOAT16,
     )
 
 
