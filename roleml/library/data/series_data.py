@@ -35,11 +35,7 @@ from roleml.library.data.series.reconstruction import (
 )
 from roleml.library.data.series.schemas import series_schema
 from roleml.library.data.series.seasonal import SeasonalWindows
-from roleml.library.data.series.threshold_samples import (
-    MarkedRows,
-    ThresholdSamples,
-    choose_split,
-)
+from roleml.library.data.series.threshold_samples import MarkedRows, ThresholdSamples, choose_split
 from roleml.library.data.series.timeline import count_disjoint_windows, spans
 from roleml.library.data.series.usual_steps import UsualSteps
 from roleml.library.data.series.window_source import NamedSeries, WindowSource, places_in_files
@@ -425,7 +421,7 @@ class SeriesData(Data):
     @cached_property
     def threshold_warnings(self) -> list[str]:
         """The distinct warnings about marked rows among the samples of any threshold."""
-        if self.marks is None or 1 not in self.marks:
+        if self.marks is None:
             return []
         has_option = bool(self.options.threshold_without_anomalies)
         warnings = []
