@@ -111,6 +111,7 @@ def test_the_broken_configuration_in_the_manual_is_refused_as_shown(
 WRITTEN_BY_READERS = {"my_roles.py", "screening.py", "train.py"}
 #: Names from other packages, RoleML 0.3 and Python's library that are in the manual.
 OF_OTHERS = {
+    *("tz_convert", "tz_localize"),
     "reload",
     "TensorDataset",
     "PyDataset",

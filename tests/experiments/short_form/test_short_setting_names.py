@@ -144,7 +144,7 @@ def test_window_sets_the_argument_of_the_users_algorithm(algorithm: Any) -> None
 
 def test_a_submission_gives_a_short_name_the_same_meaning() -> None:
     draft = Draft.read(write(algorithm=ALGORITHM), None, {"window": 3, "resample": "1h"}, {})
-    assert draft.role_settings == {"window": 3}
+    assert (draft.role_settings, draft.options["algorithm"]["options"]) == ({}, {"window": 3})
     assert (draft.options.get("window"), draft.options["resample"]) == (None, "1h")
     draft = Draft.read(write(algorithm=ALGORITHM), None, {"window": 3, "stride": 2}, {})
     assert (draft.role_settings, draft.options["window"], draft.options["stride"]) == ({}, 3, 2)
