@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+
 import jax
 import numpy as np
 import optax
@@ -10,6 +12,8 @@ from flax import nnx
 from roleml import federated
 
 ADAM = optax.adam(0.02)
+# Simulated clients train in threads, and JAX can crash if two of them call `step` while it is compiled.
+STEP_LOCK = threading.Lock()
 
 
 def loss_of(net, x, y):
@@ -32,7 +36,8 @@ class FlaxModel:
     def train(self, batches, **options):
         losses = []
         for x, y in batches:
-            loss, self.moments = step(self.net, self.moments, x, y)
+            with STEP_LOCK:
+                loss, self.moments = step(self.net, self.moments, x, y)
             losses.append(loss)
         return {"loss": float(np.mean(losses))}
 
