@@ -56,7 +56,7 @@ def create_shared_folder(folder: Path) -> None:
 
 
 def _share_one(folder: Path, path: Path) -> bool:
-    """Add a folder's rights for reading to a path. Return False if those of its group had to be left out."""
+    """Add a folder's rights for reading to a path. Return False if its group could not get them."""
     parent = folder.stat()
     own = path.stat()
     added = parent.st_mode & (_READ_BY_GROUP | _READ_BY_OTHERS)

@@ -112,7 +112,7 @@ class Draft:
                 other_settings[name] = value
             else:
                 config = replaced(config, path, value)
-        # Without marks, an error does not blame the line of the file that `--set` has replaced.
+        # Without marks, an error does not blame the file for a value from `--set`.
         checked = replace(self, config=config, marks=None, settings=other_settings).with_fleet({})
         return replace(checked, marks=self.marks)
 
