@@ -28,6 +28,7 @@ RELEASES = (
     "5bfe1437",
     "5f2fac48",
     "701e8d16",
+    "de07fb43",
 )
 LAST_RELEASE = RELEASES[-1]
 

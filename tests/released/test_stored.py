@@ -98,6 +98,8 @@ OPENED = [
     ("5f2fac4", "predictors continued reports listing delivered"),
     ("701e8d1", "live machines tuned momentum"),
     ("701e8d1", "predictors continued exports reports listing delivered"),
+    ("de07fb4", "marked registered failures"),
+    ("de07fb4", "predictors pickles export keras reports delivered"),
 ]
 OPENED_WITH_SECRETS = [
     ("5c1518a", "keys hub"),
@@ -107,6 +109,7 @@ OPENED_WITH_SECRETS = [
     ("5bfe143", "audit_logs hub"),
     ("5f2fac4", "audit_logs hub"),
     ("701e8d1", "audit_logs hub"),
+    ("de07fb4", "hub"),
 ]
 
 

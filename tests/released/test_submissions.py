@@ -167,7 +167,10 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("open runs", {"per_round": 2, "fleet": {"open": True, "draw_seed": -1}}),  # only the hub needs the key
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED = {"threshold_without_anomalies"}
+UNRELEASED: set[str] = set()
+RELEASE_1_3_0 = "701e8d16"
+#: the features of `REFUSED` that 1.3.0 lacks
+NEW_IN_1_4_0 = {"threshold_without_anomalies"}
 RELEASE_1_2_0 = "5f2fac48"
 #: the features of `REFUSED` that 1.2.0 lacks
 NEW_IN_1_3_0 = {"resample", "latest", "bad_lines", "calibrate", "personalize_copy", "reset_optimizer"}
@@ -233,8 +236,9 @@ def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
     # A site checks the features first. It then refuses code that its owner has not allowed.
     has_feature = "accepted|is not allowed here, and the run is not signed"
     lacking = {
-        RELEASE_1_1_0: NEW_IN_1_2_0 | NEW_IN_1_3_0 | UNRELEASED,
-        RELEASE_1_2_0: NEW_IN_1_3_0 | UNRELEASED,
+        RELEASE_1_1_0: NEW_IN_1_2_0 | NEW_IN_1_3_0 | NEW_IN_1_4_0 | UNRELEASED,
+        RELEASE_1_2_0: NEW_IN_1_3_0 | NEW_IN_1_4_0 | UNRELEASED,
+        RELEASE_1_3_0: NEW_IN_1_4_0 | UNRELEASED,
         LAST_RELEASE: UNRELEASED,
     }
     for version, features in lacking.items():
