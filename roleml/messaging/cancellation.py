@@ -17,13 +17,15 @@ MOST_EARLY = 10_000
 class Cancellation:
     """The state of one running task: whether it is cancelled, usually by its caller."""
 
-    __slots__ = ("_callbacks", "_lock", "cancelled", "channel", "key", "reason", "source", "target")
+    __slots__ = ("_callbacks", "_lock", "cancelled", "channel", "key", "owner", "reason", "source", "target")
 
-    def __init__(self, source: Address, target: Address, channel: str, key: str) -> None:
+    def __init__(self, source: Address, target: Address, channel: str, key: str, owner: str = "") -> None:
         self.source = source
         self.target = target
         self.channel = channel
         self.key = key
+        #: for a pool's job: the id of the calling process, which alone can use the result
+        self.owner = owner
         self.cancelled = False
         self.reason = ""
         self._lock = threading.Lock()
@@ -104,6 +106,11 @@ class Tasks:
             tasks, self._tasks = self._tasks, {}
         for cancellation in tasks.values():
             cancellation.cancel()
+
+    def owners(self, actor: str) -> set[str]:
+        """Return the ids of an actor's processes that have jobs here."""
+        with self._lock:
+            return {each.owner for each in self._tasks.values() if each.owner and each.source[0] == actor}
 
     def interrupt(self, chosen: Callable[[Cancellation], bool], reason: str) -> None:
         """Cancel the chosen tasks. Their callers still wait for an answer."""

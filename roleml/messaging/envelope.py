@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import zlib
 from dataclasses import dataclass
 from enum import Enum
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from roleml.messaging.exceptions import (
@@ -28,6 +30,8 @@ UNREACHABLE = "unreachable"
 NO_ROLE = "no role"
 #: The remark on the acceptance of a task that waits for its turn. A second acceptance follows at its start.
 QUEUED = "queued"
+#: The control that asks which of some roles are in service. Content: their names.
+IN_SERVICE = "in-service"
 
 
 class Kind(Enum):
@@ -70,6 +74,12 @@ def with_remark(error: Exception, remark: str) -> Exception:
     return error
 
 
+@lru_cache(maxsize=4096)
+def addressee_mark(incarnation: str) -> int:
+    """Return the `sequence` of a task that is meant for this process alone. It fits a 32-bit header."""
+    return zlib.crc32(incarnation.encode(errors="surrogatepass")) % (2**31 - 1) + 1
+
+
 def remark_of(error: BaseException) -> str:
     """Return the remark of an error, or an empty string."""
     return getattr(error, "rml_remark", "")
@@ -82,10 +92,12 @@ class Envelope(NamedTuple):
     answer. ``sequence`` counts the messages of one event channel, from 1. ``seal`` is the signature of a
     message that needs one. ``trace`` is the ``traceparent`` of W3C Trace Context, if calls are traced.
     ``key`` is the caller's name for a task: tasks with the same caller, target, channel and key are one.
-    ``note`` is for accounting. ``incarnation`` names the sending process in a ``CONTROL`` and its answer.
+    ``note`` is for accounting. ``incarnation`` names the sending process in a ``CONTROL``, in a task of a
+    pool or a latest value, and in their answers.
 
-    In an answer, ``sequence`` is a process mark, by which the caller notices a restart, or 0 for none.
-    Its ``key`` is the remark of a `Remarked` value.
+    In a pool's task, ``sequence`` is the `addressee_mark` of the process that may run it.
+    In an answer, it is a process mark, by which the caller notices a restart, or 0 for none.
+    An answer's ``key`` is the remark of a `Remarked` value.
     """
 
     kind: Kind

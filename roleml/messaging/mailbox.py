@@ -22,6 +22,7 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.compat import wait_for_old_callee
 from roleml.messaging.disabled import ForkedTransport
 from roleml.messaging.envelope import (
+    IN_SERVICE,
     QUEUED,
     Address,
     Answer,
@@ -29,6 +30,7 @@ from roleml.messaging.envelope import (
     Failure,
     FailureKind,
     Kind,
+    addressee_mark,
     with_remark,
 )
 from roleml.messaging.exceptions import (
@@ -42,7 +44,7 @@ from roleml.messaging.exceptions import (
 from roleml.messaging.filters import Stamps
 from roleml.messaging.presence import End, Incarnation, Peers
 from roleml.messaging.removals import RecentRemovals
-from roleml.messaging.requests import Pending, Requests, Restarts
+from roleml.messaging.requests import Pending, Requests
 from roleml.messaging.server import Request, Server
 from roleml.messaging.signing import Seals, SigningCodec
 from roleml.messaging.stats import MessageStats
@@ -59,8 +61,6 @@ logger = logging.getLogger("roleml.messaging")
 
 #: The control that asks an actor why it does not take a request. Content: kind, endpoint, channel.
 EXPLAIN = "explain"
-#: The control that asks which of some roles are in service. Content: their names.
-IN_SERVICE = "in-service"
 #: The time for a stopping actor to send its last answers, and the same after its deadline.
 LAST_ANSWERS_S, LATE_ANSWERS_S = 10.0, 0.5
 
@@ -277,19 +277,24 @@ class Mailbox:
         content: Any,
         key: str = "",
         *,
-        restarts: Restarts = Restarts.WARN,
+        process: str | None = None,
     ) -> list[Pending]:
         """Send the same request to several targets, without waiting. Its content is encoded and sent once.
+
+        With a `process`, `Pending.process` and `Pending.role_mark` tell who has answered, and a restart
+        causes no warning. Unless `process` is empty, a task is a *job*: any other process of its target
+        declines it, and a restart of this actor cancels it.
 
         Raises:
             EncodeError: the content cannot be sent. Nothing was sent.
         """
         with self._traced(kind, source, targets, channel) as trace:
-            return self._send_request(kind, source, targets, channel, content, trace, key, restarts)
+            return self._send_request(kind, source, targets, channel, content, trace, key, process)
 
-    def copy_of(self, content: Any) -> Any:
-        """Return the content as another actor would get it. Raises ``CodecError`` if it cannot be sent."""
-        return self._plain_codec.decode(self._plain_codec.encode(content))
+    def copy_with_size(self, content: Any) -> tuple[Any, int]:
+        """Return the content as another actor would get it, and its bytes. May raise ``CodecError``."""
+        body = self._plain_codec.encode(content)
+        return self._plain_codec.decode(body), body.nbytes
 
     def tell(self, source: Address, target: Address, channel: str, content: Any, key: str = "") -> None:
         """Send a ``CONTROL`` that needs no answer. If the actor is absent, that is only logged."""
@@ -347,7 +352,7 @@ class Mailbox:
         content: Any,
         trace: str,
         key: str = "",
-        restarts: Restarts = Restarts.WARN,
+        process: str | None = None,
     ) -> list[Pending]:
         pendings, remote = [], []
         for target in targets:
@@ -356,7 +361,7 @@ class Mailbox:
                 ask = partial(self.probe, target[0], [target[1]])
                 wait_for_old_callee(task, ask)
             pending = self._requests.new(kind, source, target, channel, key)
-            pending.restarts = restarts
+            pending.identifies = process is not None
             pendings.append(pending)
             if target[0] != self.name:
                 remote.append(pending)
@@ -364,8 +369,9 @@ class Mailbox:
         if body is not None and (self.account.is_active or current_purpose.get()):
             self._begin_calls(remote, 0 if kind is Kind.CONTROL else sent_bytes(content, body), trace)
         envelopes = []
-        asks_process = kind is Kind.CONTROL or restarts is Restarts.IDENTIFY
+        asks_process = kind is Kind.CONTROL or process is not None
         sender = self.transport.incarnation if asks_process else ""  # the answer then names its own sender
+        mark = addressee_mark(process) if process else 0
         try:
             self._requests.add(pendings)
             for pending in remote:
@@ -375,7 +381,9 @@ class Mailbox:
                 note = None if pending.call is None else pending.call.request
                 target = pending.target
                 envelopes.append(
-                    Envelope(kind, pending.id, source, target, channel, 0, None, "", trace, key, note, sender)
+                    Envelope(
+                        kind, pending.id, source, target, channel, mark, None, "", trace, key, note, sender
+                    )
                 )
         except MsgConnectionError:
             for pending in pendings:
@@ -572,6 +580,22 @@ class Mailbox:
         (pending,) = self.post(Kind.CONTROL, (self.name, ""), [(actor, "")], IN_SERVICE, list(roles))
         return pending
 
+    def probe_role(self, role: Address) -> Pending:
+        """Work like `probe` for one role. Unless that is of an earlier release, the answer has its mark."""
+        (pending,) = self.post(Kind.CONTROL, (self.name, ""), [role], IN_SERVICE, [role[1]], process="")
+        return pending
+
+    def process_of(self, actor: str) -> str:
+        """Return the id of the last known process of a watched actor, or an empty string."""
+        peer = self._peers.actors.get(actor)
+        return "" if peer is None or peer.current is None else peer.current.id
+
+    def has_stopped(self, actor: str, process: str) -> bool:
+        """Return True if a process of a watched actor is known to have stopped cleanly."""
+        peer = self._peers.actors.get(actor)
+        incarnation = None if peer is None else peer.find(process)
+        return incarnation is not None and incarnation.end is End.STOPPED and not self.has_crashed(actor)
+
     def is_down(self, actor: str) -> bool:
         """Return True if the latest news of a watched actor is that it is down."""
         peer = self._peers.actors.get(actor)
@@ -621,6 +645,20 @@ class Mailbox:
             if kind is Kind.CONTROL:
                 self._peers.record_sender(envelope.source[0], envelope.incarnation, is_answer=False)
             self.server.deliver(envelope, body)
+            if envelope.incarnation and self.server.record_caller(envelope):
+                self._pool.submit(partial(self._look_for_orphans, envelope.source[0]))
+
+    def _look_for_orphans(self, actor: str) -> None:
+        """Ask a caller which of its processes is running, since the order of arrival proves nothing."""
+        processes = self.server.job_owners(actor)
+        if processes:
+            probe = self.probe(actor)
+            self.when_done(probe, partial(self._cancel_orphans, actor, processes, probe))
+
+    def _cancel_orphans(self, actor: str, processes: set[str], probe: Pending) -> None:
+        if probe.error is None and probe.process:
+            self.server.cancel_orphans(actor, processes, running=probe.process)
+            self._cancel_called()
 
     def returned(self, envelope: Envelope, absence: Absence) -> None:
         if absence is Absence.NOT_BOUND and self._requests.returned(envelope.id):

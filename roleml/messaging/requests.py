@@ -8,7 +8,6 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from enum import Enum, auto
 from typing import Any
 
 from roleml.messaging.cancellation import Cancellation, current_cancellation
@@ -25,16 +24,6 @@ logger = logging.getLogger("roleml.messaging")
 BRIEF_S = 1.0
 #: The number of targets whose process marks are remembered.
 MOST_MARKS = 10_000
-
-
-class Restarts(Enum):
-    """The ways in which the sender of a task deals with a restart of its target."""
-
-    WARN = auto()
-    """The log says if the result may depend on state that was lost."""
-    IGNORE = auto()
-    IDENTIFY = auto()
-    """`Pending.process` and `Pending.role_mark` tell who has answered."""
 
 
 class Pending:
@@ -60,11 +49,11 @@ class Pending:
         "channel",
         "forsaken",
         "id",
+        "identifies",
         "key",
         "kind",
         "process",
         "remark",
-        "restarts",
         "returned",
         "role_mark",
         "since",
@@ -98,7 +87,8 @@ class Pending:
         self.forsaken = False
         #: true if it may depend on calls whose effects were lost in a restart of its target
         self.spans_restart = False
-        self.restarts = Restarts.WARN
+        #: true if its sender deals with restarts itself, so that they cause no warning
+        self.identifies = False
         #: the incarnation that has answered, and the mark of its role, if the answer names them
         self.process, self.role_mark = "", 0
         #: the task whose handler sent it, if any; this request is cancelled with it
@@ -355,7 +345,7 @@ class Requests:
             if pending is None or pending.target[0] != answer.source[0]:
                 return None
             pending.process, pending.role_mark = answer.incarnation, answer.sequence
-            mark = answer.sequence if pending.restarts is Restarts.WARN else 0
+            mark = 0 if pending.identifies else answer.sequence
             if mark:
                 callee = self._process_marks.get(pending.target)
                 if callee is None or callee.mark != mark:

@@ -16,6 +16,8 @@ from roleml.messaging.cancellation import Cancellation, Tasks
 from roleml.messaging.codec import Body
 from roleml.messaging.concurrency import ConcurrencyLimit
 from roleml.messaging.envelope import (
+    IN_SERVICE,
+    NOT_STARTED,
     QUEUED,
     Address,
     Answer,
@@ -24,9 +26,11 @@ from roleml.messaging.envelope import (
     FailureKind,
     Kind,
     Remarked,
+    addressee_mark,
     remark_of,
+    with_remark,
 )
-from roleml.messaging.exceptions import CodecError, DecodeError
+from roleml.messaging.exceptions import CodecError, DecodeError, InvocationRefusedError
 from roleml.messaging.signing import SigningCodec
 from roleml.messaging.stats import MessageStats
 from roleml.messaging.tracing import Tracing
@@ -65,7 +69,7 @@ class Request(NamedTuple):
     cancellation: Cancellation | None = None
     #: for a request of the same actor that runs in another thread: what its caller works for
     cause: Cause | None = None
-    #: for a control of another actor: the id of the sending process
+    #: for a control, a job or a latest value of another actor: the id of the sending process
     incarnation: str = ""
 
 
@@ -115,11 +119,13 @@ class Server:
         self.tracing: Tracing | None = None
         #: by endpoint, then by kind and channel: the process mark of its answers
         self.process_marks: dict[str, dict[tuple[Kind, str], int]] = {}
-        #: by endpoint: the mark of its current role object, for tasks that ask which process answers them
+        #: by endpoint: the mark of its current role object, for requests that ask which process answers them
         self.role_marks: dict[str, int] = {}
         #: by endpoint and channel
         self._limits: dict[tuple[str, str], ConcurrencyLimit] = {}
         self._tasks = Tasks()
+        #: by actor that has sent jobs: the process of its latest job or control
+        self._job_owners: dict[str, str] = {}
         self._lock = threading.Lock()
         self._unanswered = 0
         self._finished: threading.Event | None = None  # while `finish` waits
@@ -181,11 +187,40 @@ class Server:
         serve = self._serve if serving is None else self._serve_in_scope
         held: _Held = [body]
         job = partial(serve, envelope, cancellation, held, serving)
-        if self._limits and cancellation is not None:
+        if cancellation is not None and cancellation.owner and self._is_for_predecessor(envelope):
+            held[0] = with_remark(
+                InvocationRefusedError("the job was meant for another process"), NOT_STARTED
+            )
+        elif self._limits and cancellation is not None:
             limit = self._limits.get((envelope.target[1], envelope.channel))
             if limit is not None:
                 job = partial(self._serve_in_turn, limit, envelope, cancellation, held, job)
         self._executor.submit((envelope.source, envelope.target), job, computes=envelope.kind is Kind.TASK)
+
+    def _is_for_predecessor(self, job: Envelope) -> bool:
+        return job.sequence != addressee_mark(self._transport.incarnation)
+
+    def record_caller(self, request: Envelope) -> bool:
+        """Record the process of a delivered request. Return True if its actor may have restarted."""
+        actor = request.source[0]
+        before = self._job_owners.get(actor)
+        if before == request.incarnation or (before is None and not _owner_of(request)):
+            return False
+        self._job_owners[actor] = request.incarnation
+        return before is not None
+
+    def job_owners(self, actor: str) -> set[str]:
+        """Return the ids of an actor's processes that have jobs here."""
+        return self._tasks.owners(actor)
+
+    def cancel_orphans(self, actor: str, candidates: set[str], running: str) -> None:
+        """Cancel the jobs of some of an actor's processes, but not those of the `running` one."""
+        self._job_owners[actor] = running
+        ended = candidates - {running}
+        self._tasks.interrupt(
+            lambda task: task.source[0] == actor and task.owner in ended,
+            f"{actor} has restarted, and no longer waits for this job",
+        )
 
     def cancel(self, envelope: Envelope) -> None:
         """Stop the work on a task that another actor has cancelled."""
@@ -353,11 +388,10 @@ class Server:
             )
             raise
         del body  # this is the last reference, so only the decoded content is in memory
+        trace, key, process = envelope.trace, envelope.key, envelope.incarnation
         request = Request(
-            kind, source, target, channel, content, envelope.trace, request_id, envelope.key, cancellation
+            kind, source, target, channel, content, trace, request_id, key, cancellation, None, process
         )
-        if envelope.incarnation:
-            request = request._replace(incarnation=envelope.incarnation)
         job = self.accept[kind](request)
         if kind is not Kind.TASK:
             return self.run(request, job, started)
@@ -403,10 +437,14 @@ class Server:
             note = Note(to.note.purpose)
         marks = self.process_marks.get(to.target[1])
         mark = marks.get((to.kind, to.channel), 0) if marks else 0
-        envelope = Envelope(kind, to.id, to.target, to.source, to.channel, mark, answer, "", "", remark, note)
+        process = ""
         if to.incarnation:
-            mark = self.role_marks.get(to.target[1], 0) if to.kind is Kind.TASK else mark
-            envelope = envelope._replace(incarnation=self._transport.incarnation, sequence=mark)
+            process = self._transport.incarnation
+            if to.kind is Kind.TASK or to.channel == IN_SERVICE:
+                mark = self.role_marks.get(to.target[1], 0)
+        envelope = Envelope(
+            kind, to.id, to.target, to.source, to.channel, mark, answer, "", "", remark, note, process
+        )
         self._stats.add_message([] if to.kind is Kind.CONTROL else [envelope], body.nbytes)
         self._transport.send(self._codec.sign([envelope], body) if body.pickled else [envelope], body)
 
@@ -417,4 +455,9 @@ def _traced(tracing: Tracing, request: Request, work: Callable[[], Any]) -> Any:
 
 
 def _cancellation(envelope: Envelope) -> Cancellation:
-    return Cancellation(envelope.source, envelope.target, envelope.channel, envelope.key)
+    return Cancellation(envelope.source, envelope.target, envelope.channel, envelope.key, _owner_of(envelope))
+
+
+def _owner_of(request: Envelope) -> str:
+    """Return the id of the calling process if a request is a pool's job, or else an empty string."""
+    return request.incarnation if request.sequence and request.kind is Kind.TASK else ""

@@ -22,6 +22,13 @@ from roleml.shared.waiting import is_clock_virtual
 #: The pause before a signal is repeated that arrived where an exception would be lost.
 SWALLOWED_PAUSE_S = 0.01
 _SWALLOWING_FILES = (weakref.__file__, _weakrefset.__file__, forks.__file__)
+#: the blocks of `StopSignals` that have received their signal, and have not ended
+_interrupted_blocks: set[StopSignals] = set()
+
+
+def is_interrupted() -> bool:
+    """Return True while this process stops after a signal, or this thread cleans up after Ctrl-C."""
+    return bool(_interrupted_blocks) or isinstance(sys.exc_info()[1], KeyboardInterrupt)
 
 
 class Interruption(KeyboardInterrupt):
@@ -67,6 +74,7 @@ class StopSignals:
         return self
 
     def __exit__(self, *_: object) -> None:
+        _interrupted_blocks.discard(self)
         self._break.close()
         for number, handler in self._before.items():
             signal.signal(number, handler)
@@ -104,6 +112,7 @@ class StopSignals:
             self._again(number)
             return
         self.received = number
+        _interrupted_blocks.add(self)
         stop_limit.begin(number)
         if self._raises:
             _raise_in_main_thread(Interruption(number))

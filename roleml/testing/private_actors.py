@@ -10,7 +10,15 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from functools import partial
 
-from roleml.core.actor.actor import Actor, await_handlers, await_member_handlers, failures_of, mailbox_of
+from roleml.core.actor.actor import (
+    Actor,
+    await_handlers,
+    await_member_handlers,
+    count_handled,
+    failures_of,
+    has_busy_senders,
+    mailbox_of,
+)
 from roleml.core.actor.error_translation import is_cancellation, is_unreachable
 from roleml.core.actor.failures import FailureReport, HandlerFailure, unnoticed_failures
 from roleml.core.actor.runnables import GRACE_S, has_own_stop
@@ -26,6 +34,8 @@ from roleml.shared.interfaces import Runnable
 
 #: The interval at which a wait looks for failed handlers, which notify nobody.
 _CHECK_S = 0.05
+#: The pause in which a pool or a latest value can send its next task.
+_SENDING_S = 0.002
 #: The time for work that may never end by itself, and for each actor's stop after work was broken off.
 _BRIEF_S = 1.0
 
@@ -113,11 +123,20 @@ class PrivateActors:
         return not deadline.exhausted
 
     def _await_work(self, deadline: Deadline) -> None:
-        for _ in self._actors:  # work may go from role to role
-            for actor in self._actors.values():
+        """Wait until a pass over all actors finds no work, since work may go from role to role."""
+        actors = self._actors.values()
+        while not deadline.exhausted:
+            handled = sum(map(count_handled, actors))
+            was_busy = any(map(has_busy_senders, actors))
+            for actor in actors:
                 for task in _unanswered_tasks(actor):
                     task.wait(deadline.next_wait_s())
                 await_handlers(actor, deadline)
+            if sum(map(count_handled, actors)) > handled:
+                continue
+            if not was_busy:
+                return
+            time.sleep(_SENDING_S)
 
     def stop(self, *, breaks_off: bool, overtime_s: float = 0.0) -> list[tuple[str, BaseException]]:
         """Stop all actors, the last one first. Return the text and the error of each unread failure.

@@ -715,6 +715,16 @@ def await_handlers(actor: BaseActor, deadline: Deadline) -> None:
             control.await_executions(deadline)
 
 
+def has_busy_senders(actor: BaseActor) -> bool:
+    """Return True while a `WorkerPool` or `LatestValue` of an actor has work for an online member."""
+    return actor._parts.senders.are_busy
+
+
+def count_handled(actor: BaseActor) -> int:
+    """Return the number of requests and events that an actor's roles have handled."""
+    return sum(actor._parts.stats.of(name)[0] for name in list(actor._parts.roles))
+
+
 def unwritten(actor: BaseActor) -> list[str]:
     """Return a sentence for each element that has a `serializer_destination`, and is not written to it."""
     found = {} if actor.killed else actor._parts.elements.unwritten()

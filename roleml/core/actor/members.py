@@ -6,7 +6,7 @@ A role has a queue for each member (see `EventDispatch`), with the member's even
   queue until it has subscribed, so their handlers may cause events.
 - "left" and "lost" are queued after the subscriptions have ended, so no event comes after them.
 
-The senders of `WorkerPool` and `LatestValue` are told directly, not through these queues. Otherwise, a
+The rosters of `WorkerPool` and `LatestValue` are told directly, not through these queues. Otherwise, a
 handler that waits for a job would block the news that the job's member is lost.
 
 Asking and subscribing wait for other actors. For changes of relationships, one background thread for each
@@ -26,16 +26,16 @@ from roleml.core.actor.auto_subscribe import AutoSubscription, auto_subscription
 from roleml.core.actor.event_dispatch import EventDispatch
 from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import Events
-from roleml.core.actor.senders.base import Sender
 from roleml.core.actor.senders.declaration import Senders
+from roleml.core.actor.senders.roster import Roster
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandlerProperties
 from roleml.core.role.declarations import declarations_of
 from roleml.core.role.types import Message
-from roleml.messaging.envelope import Kind
+from roleml.messaging.envelope import IN_SERVICE, Kind
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.messaging.mailbox import IN_SERVICE, Mailbox, roles_in_service
+from roleml.messaging.mailbox import Mailbox, roles_in_service
 from roleml.messaging.requests import Pending
 from roleml.messaging.transport import Presence
 from roleml.shared.deadline import Deadline
@@ -51,13 +51,13 @@ _KNOWN.set()
 
 @dataclass(eq=False)
 class _Handler:
-    """One ``@MemberHandler`` of the hosted role `name`, or one of its senders."""
+    """One ``@MemberHandler`` of the hosted role `name`, or one of its rosters."""
 
     name: str
     wanted: MemberHandlerProperties
     initial: bool
     method: Callable[[RoleInstanceID, MemberChange], object] | None = None
-    sender: Sender | None = None
+    roster: Roster | None = None
     ended: bool = False
     members: set[RoleInstanceID] = field(default_factory=set)
     #: those that are about to be added
@@ -70,22 +70,22 @@ class _Handler:
         return _Handler(name, wanted, initial, getattr(role, attribute))
 
     @staticmethod
-    def of_sender(name: str, sender: Sender) -> _Handler:
-        wanted = MemberHandlerProperties(sender.relationship, frozenset(), reconnections=True)
-        return _Handler(name, wanted, initial=True, sender=sender)
+    def of_roster(name: str, roster: Roster) -> _Handler:
+        wanted = MemberHandlerProperties(roster.relationship, frozenset(), reconnections=True)
+        return _Handler(name, wanted, initial=True, roster=roster)
 
 
 class _Follower:
     """A hosted role, with its declared handlers."""
 
     def __init__(
-        self, name: str, role: Role, events: Events, senders: list[Sender], *, overlaps: bool
+        self, name: str, role: Role, events: Events, rosters: list[Roster], *, overlaps: bool
     ) -> None:
         self.name = name
         self.started = False
         declared = role.member_handlers.items()  # an instance may have more than its class
         self.handlers = [_Handler.of_method(name, attribute, role, wanted) for attribute, wanted in declared]
-        self.handlers += [_Handler.of_sender(name, sender) for sender in senders]
+        self.handlers += [_Handler.of_roster(name, roster) for roster in rosters]
         self.subscriptions = auto_subscriptions(name, role, events, overlaps=overlaps)
 
     def handlers_of(self, relationship: str) -> list[_Handler]:
@@ -154,9 +154,9 @@ class Members:
     # roles of this actor
 
     def add_role(self, name: str, role: Role) -> None:
-        senders = self._senders.add_role(name, role)
+        rosters = self._senders.add_role(name, role)
         overlaps = self._mailbox.transport.connects_processes
-        follower = _Follower(name, role, self._events, senders, overlaps=overlaps)
+        follower = _Follower(name, role, self._events, rosters, overlaps=overlaps)
         if any(handler.wanted.reconnections for handler in follower.handlers):
             self._mailbox.transport.needs_reconnections = True
         with self._lock:
@@ -179,7 +179,7 @@ class Members:
         if follower is None:
             return
         with self._lock:
-            self._tell_senders_of_online([RoleInstanceID(self._ctx.profile.name, name)])
+            self._tell_rosters_of_online([RoleInstanceID(self._ctx.profile.name, name)])
         with self._ctx.relationships:  # later changes are queued after these
             follower.started = True
             for handler in follower.handlers:
@@ -198,7 +198,7 @@ class Members:
             follower = self._followers.pop(name, None)
             if follower is None:
                 return
-            self._tell_senders_of_loss(RoleInstanceID(self._ctx.profile.name, name))
+            self._tell_rosters_of_loss(RoleInstanceID(self._ctx.profile.name, name))
             for subscription in follower.subscriptions:
                 subscription.ended = True
             for handler in follower.handlers:
@@ -263,7 +263,7 @@ class Members:
             self._reconnected()
         else:
             with self._lock:  # it may have started a new role under an old name
-                self._tell_senders_of_online(self._by_actor.get(actor, ()))
+                self._tell_rosters_of_online(self._by_actor.get(actor, ()))
             self._back([actor], [actor])
 
     def _incarnation_ended(self, actor: str) -> None:
@@ -313,7 +313,7 @@ class Members:
 
     def _tell_of_reconnection(self) -> None:
         """Report "back" to the handlers with `reconnections`. A lost member is reported when it returns."""
-        self._tell_senders_of_online(self._members)  # each may have restarted meanwhile
+        self._tell_rosters_of_online(self._members)  # each may have restarted meanwhile
         for handler in self._handlers():
             if handler.wanted.reconnections:
                 for member in sorted(handler.members & self._members.keys()):
@@ -405,8 +405,8 @@ class Members:
                         self._tell(handler, member, "joined", subscribed, state)
                     if state is not None and not state.in_service:
                         self._tell(handler, member, "lost")
-                if handler.sender is not None and not handler.ended:
-                    handler.sender.add_members(list(filter(self._is_online, new)))
+                if handler.roster is not None and not handler.ended:
+                    handler.roster.add_members(list(filter(self._is_online, new)))
 
     def _ask_new(self, unknown: Collection[RoleInstanceID]) -> None:
         """Ask for the state of new members, and wait a little for the answers.
@@ -436,8 +436,8 @@ class Members:
                 if member in handler.members:
                     handler.members.discard(member)
                     self._tell(handler, member, "left")
-                    if handler.sender is not None:
-                        handler.sender.remove_member(member, has_crashed=False)
+                    if handler.roster is not None:
+                        handler.roster.remove_member(member, has_crashed=False)
                     actors.add(member.actor_name)
             self._forget_members()
         for actor in sorted(actors):  # one that is down already causes no further news
@@ -474,19 +474,19 @@ class Members:
         state = self._members.get(member)
         return state is None or state.is_confirmed
 
-    def _tell_senders_of_online(self, members: Collection[RoleInstanceID]) -> None:
-        """Tell each sender which of these members are online, even if it knows that."""
+    def _tell_rosters_of_online(self, members: Collection[RoleInstanceID]) -> None:
+        """Tell each roster which of these members are online, even if it knows that."""
         for handler in self._handlers():
-            if handler.sender is not None:
+            if handler.roster is not None:
                 online = [each for each in members if each in handler.members and self._is_online(each)]
                 if online:
-                    handler.sender.add_members(online)
+                    handler.roster.add_members(online)
 
-    def _tell_senders_of_loss(self, member: RoleInstanceID) -> None:
+    def _tell_rosters_of_loss(self, member: RoleInstanceID) -> None:
         for handler in self._handlers():
-            if handler.sender is not None and member in handler.members:
+            if handler.roster is not None and member in handler.members:
                 has_crashed = self._mailbox.has_crashed(member.actor_name)
-                handler.sender.remove_member(member, has_crashed=has_crashed)
+                handler.roster.remove_member(member, has_crashed=has_crashed)
 
     # queries for the roles in service
 
@@ -544,9 +544,9 @@ class Members:
             state.subscribed = subscribed
             state.known.set()
         if in_service and not was_confirmed:
-            self._tell_senders_of_online([member])
+            self._tell_rosters_of_online([member])
         elif was_confirmed and not in_service:
-            self._tell_senders_of_loss(member)
+            self._tell_rosters_of_loss(member)
         if not has_changed:
             return
         for handler in self._handlers():

@@ -36,8 +36,8 @@ from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.core.role.types import Message
 from roleml.messaging.account import ACCOUNT
 from roleml.messaging.codec import Codec
-from roleml.messaging.envelope import Kind
-from roleml.messaging.mailbox import EXPLAIN, IN_SERVICE, Mailbox
+from roleml.messaging.envelope import IN_SERVICE, Kind
+from roleml.messaging.mailbox import EXPLAIN, Mailbox
 from roleml.messaging.server import Job, Request
 from roleml.messaging.signing import Seals
 from roleml.messaging.transport import open_transport

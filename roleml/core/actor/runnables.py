@@ -73,6 +73,7 @@ class Runnables:
             try:
                 if self._await_members(name):
                     reject_deferred_result(role.run())
+                    self._senders.record_return_of_run(name)
             except SystemExit as error:  # ends only this thread, as in any other thread
                 failure = error if error.code else None
             except BaseException as error:  # such as a failed check of pytest, or a cancellation of asyncio
@@ -130,6 +131,7 @@ class Runnables:
         return not late
 
     def _end(self, name: str, role: Runnable, thread: threading.Thread, deadline: Deadline) -> bool:
+        self._senders.expect_stop(name)
         try:
             reject_deferred_result(role.stop())
         except (KeyboardInterrupt, SystemExit):

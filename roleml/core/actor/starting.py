@@ -20,8 +20,8 @@ from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.helpers import check_cancelled
 from roleml.messaging.cancellation import current_cancellation
-from roleml.messaging.envelope import Kind
-from roleml.messaging.mailbox import IN_SERVICE, Mailbox, roles_in_service
+from roleml.messaging.envelope import IN_SERVICE, Kind
+from roleml.messaging.mailbox import Mailbox, roles_in_service
 from roleml.messaging.requests import Pending
 from roleml.messaging.server import Request
 from roleml.messaging.transport import Presence

@@ -98,7 +98,7 @@ def start_worker(actors, name, began=None, *, holds=True):
 
 
 def await_online(role, count):
-    wait_until(lambda: role.workers._sender._queue._open_members == count)
+    wait_until(lambda: role.workers._sender._queue.open_members == count)
 
 
 def result(future):
@@ -379,18 +379,18 @@ class PoolContract:
         assert not failures_of(role.base).report().failures
         assert all(error_of(future).lost for future in futures)
 
-    def test_a_session_rejects_the_result_of_another_process_before_the_loss_is_known(
+    def test_the_job_of_a_session_runs_in_no_other_process_before_the_loss_is_known(
         self, actors, monkeypatch
     ):
         first = start_worker(actors, "a")
         pool = boss(actors, "a").workers
         with pool.session() as session:
             assert result(session.submit("count", {"session": 0})) == ("a", 1)
-            monkeypatch.setattr(pool._sender, "remove_member", lambda *_, **__: None)
+            monkeypatch.setattr(pool._sender._roster, "remove_member", lambda *_, **__: None)
             first.base.kill()
             second = start_worker(actors, "a")
             assert error_of(session.submit("count", {"session": 0})).lost
-            assert second.cache == {0: 1}
+            assert second.cache == {}
 
     @pytest.mark.parametrize("host", ["a", "lab"])
     def test_a_session_fails_after_its_role_was_replaced_within_its_actor(self, actors, host):
@@ -464,7 +464,8 @@ class PoolContract:
         worker.next_start()
         assert in_thread(lab.stop).result(DEADLINE_S)
         assert all(future.cancelled() for future in role.futures)
-        assert role.workers.submit("hold", {"n": 3}).cancelled()
+        with pytest.raises(RuntimeError, match="takes no more jobs"):
+            role.workers.submit("hold", {"n": 3})
         assert worker.cancelled.get(timeout=DEADLINE_S) == 0
         assert ended.get(timeout=DEADLINE_S) is None
         assert complaints(caplog) == []

@@ -101,7 +101,7 @@ def test_a_member_may_be_a_role_of_the_same_actor_that_starts_later(actors):
     lab = actors.start("lab", {"search": role}, relationships={"worker": ["lab/worker"]})
     future = role.workers.submit("square", {"n": 4})
     role.policy.publish({"version": 1})
-    wait_until(lambda: role.workers._sender._pauses and role.policy._sender._pauses)
+    wait_until(lambda: role.workers._sender.describe_stall() and not role.policy._sender._online)
     lab.add_role("worker", worker)
     lab.start_role("worker")
     assert result(future) == 16

@@ -1,75 +1,56 @@
-"""The base of both senders: the order of sending, and members that decline tasks."""
+"""The base of both senders: the order of sending."""
 
 from __future__ import annotations
 
-import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from collections.abc import Callable
 from functools import partial
 
-from roleml.core.actor.senders.outlet import Outlet, confirms
-from roleml.core.context import RoleInstanceID
+from roleml.core.actor.senders.roster import Listener, Roster
 from roleml.messaging.requests import Pending
-from roleml.shared.clock import shared_clock
 from roleml.shared.executors import Instant, shared_pool
-from roleml.shared.forks import REMEDY, renew_locks
+from roleml.shared.forks import REMEDY
 
 #: One call of a task, which a sender has decided on. It may wait for the broker.
 Send = Callable[[], None]
 
-#: The time until a member that has declined a task is asked whether it is in service. It doubles each time.
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 30.0
 
-
-@dataclass(eq=False)
-class _Pause:
-    """The pauses of a member that counts as online, but has declined tasks."""
-
-    next_s: float = FIRST_PAUSE_S
-    is_active: bool = False
-
-
-class Sender(ABC):
-    """The state of one declaration in one role. Thread-safe.
+class Sender(Listener, ABC):
+    """The state of one declaration in one role. Thread-safe, with the lock of its roster.
 
     One thread at a time sends, without the lock. So tasks leave in the order of the decisions.
     """
 
-    def __init__(self, outlet: Outlet, attribute: str, relationship: str) -> None:
-        self.outlet = outlet
-        self.relationship = relationship
+    def __init__(self, roster: Roster, attribute: str) -> None:
+        self.outlet = roster.outlet
+        self.relationship = roster.relationship
         #: such as ``lab/search.workers``
-        self.title = f"{outlet.source}.{attribute}"
-        self._lock = threading.Lock()
+        self.title = f"{self.outlet.source}.{attribute}"
+        self._roster = roster
+        roster.listeners.append(self)
+        self._lock = roster.lock
         self._is_sending = False
-        self._pauses: dict[RoleInstanceID, _Pause] = {}
         #: the handlers of tasks that have succeeded, and whether a thread is about to call them
         self._successes: deque[Callable[[], None]] = deque()
         self._is_woken = False
+        #: has an item for each unfinished step of `_in_background`
+        self._steps: list[None] = []
         self._is_forked = False
 
-    # news from `Members`, in order; these methods do not block
-
-    def add_members(self, members: Collection[RoleInstanceID]) -> None:
-        """Record that members are online. It is also called for known ones, which may have restarted."""
+    @property
+    def is_busy(self) -> bool:
+        """True while it has work that needs no further member. The callbacks of futures count."""
         with self._lock:
-            for member in members:
-                self._pauses.pop(member, None)
-                self._open(member)
-        self.continue_in_background()
-
-    def remove_member(self, member: RoleInstanceID, *, has_crashed: bool) -> None:
-        """Record that a member is offline, or has left the relationship."""
-        with self._lock:
-            self._pauses.pop(member, None)
-            self._drop(member, has_crashed=has_crashed)
-        self.continue_in_background()
+            return self._has_work() or bool(self._steps)
 
     # the end of the role
 
-    def stop_waits(self) -> None:  # noqa: B027  # optional
+    def record_return_of_run(self) -> None:
+        """Record that the role's ``run()`` has returned by itself."""
+
+    @abstractmethod
+    def stop_waits(self) -> None:
         """End the waits of ``run()``, since it must return. Those of handlers go on."""
 
     @abstractmethod
@@ -78,7 +59,7 @@ class Sender(ABC):
 
     def reset_after_fork(self, *, is_copy: bool) -> None:
         """Leave all work to the parent, if that has started the actor."""
-        renew_locks(self)
+        self._lock = self._roster.lock
         self._is_woken = False
         self._is_forked = is_copy
 
@@ -87,23 +68,15 @@ class Sender(ABC):
         if self._is_forked:
             raise RuntimeError(f"a forked process cannot use {self.title}; {REMEDY}")
 
-    def describe_stall(self) -> tuple[str, float] | None:
-        """Return the reason and the seconds, if work waits because no member is online."""
+    def describe_stall(self) -> dict[str, object] | None:
+        """Return the fields of an entry in a report's `waits`, if work waits because no member is ready."""
         return None
 
     # for subclasses, which get these calls with the lock
 
     @abstractmethod
-    def _open(self, member: RoleInstanceID) -> None:
-        """Let a member get tasks."""
-
-    @abstractmethod
-    def _suspend(self, member: RoleInstanceID) -> None:
-        """Give a member no new tasks until `_open`."""
-
-    @abstractmethod
-    def _drop(self, member: RoleInstanceID, *, has_crashed: bool) -> None:
-        """Forget a member, and cancel its tasks. It may be unknown."""
+    def _has_work(self) -> bool:
+        """Return True if a task for an admitted member is unanswered, or has yet to be sent."""
 
     @abstractmethod
     def _next_send(self) -> Send | None:
@@ -111,11 +84,22 @@ class Sender(ABC):
 
     # sending
 
+    def _in_background(self, step: Callable[[], object]) -> None:
+        """Let another thread take a step that may block, or run the user's code."""
+        self._steps.append(None)
+        shared_pool().submit(partial(self._take_step, step))
+
+    def _take_step(self, step: Callable[[], object]) -> None:
+        try:
+            step()
+        finally:
+            self._steps.pop()
+
     def continue_in_background(self) -> None:
         """Let another thread handle the tasks that have succeeded, and make the calls that are due."""
         if not self._is_woken:  # two threads that pass this together only wake one too many
             self._is_woken = True
-            shared_pool().submit(self._continue)
+            self._in_background(self._continue)
 
     def _continue(self) -> None:
         self._is_woken = False
@@ -137,14 +121,14 @@ class Sender(ABC):
             self._successes.append(handle)
             self.continue_in_background()
         else:
-            shared_pool().submit(partial(self._handle_failure, handle))  # this may wait for its member
+            self._in_background(partial(self._handle_failure, handle))  # this may wait for its member
 
     def _handle_failure(self, handle: Callable[[], None]) -> None:
         handle()
         self.continue_in_background()
 
     def _send_one(self) -> None:
-        """Make one call in the user's thread, and leave any others to another thread."""
+        """Make one call in this thread, and leave any others to another thread."""
         send = self._begin_sending()
         if send is None:
             return
@@ -178,36 +162,3 @@ class Sender(ABC):
             send = self._next_send()
             self._is_sending = send is not None
             return send
-
-    # members that decline tasks
-
-    def _pause(self, member: RoleInstanceID) -> None:
-        """Suspend a member until there is news of it, or it confirms that it is in service. Needs the lock.
-
-        News usually follows within a moment. No news comes if only its role has ended, or is about to start.
-        """
-        pause = self._pauses.setdefault(member, _Pause())
-        if not pause.is_active:
-            pause.is_active = True
-            self._suspend(member)
-            self._probe_later(member, pause)
-
-    def _probe_later(self, member: RoleInstanceID, pause: _Pause) -> None:
-        shared_clock().after(pause.next_s, partial(self._probe, member, pause))
-        pause.next_s = min(2 * pause.next_s, LONGEST_PAUSE_S)
-
-    def _probe(self, member: RoleInstanceID, pause: _Pause) -> None:
-        if self._pauses.get(member) is not pause:
-            return
-        probe = self.outlet.probe(member)
-        probe.wait()
-        is_in_service = confirms(probe, member)
-        with self._lock:
-            if self._pauses.get(member) is not pause:
-                return
-            if is_in_service:
-                pause.is_active = False
-                self._open(member)
-            else:
-                self._probe_later(member, pause)
-        self.continue_in_background()

@@ -11,8 +11,10 @@ from typing import Any, Generic, TypeVar
 
 from roleml.core.actor.senders.base import Sender
 from roleml.core.actor.senders.outlet import Outlet
+from roleml.core.actor.senders.roster import Roster
 from roleml.core.role.base import Role
 from roleml.core.role.types import PluginAttribute
+from roleml.shared.forks import renew_locks
 
 S = TypeVar("S", bound=Sender)
 
@@ -34,7 +36,7 @@ class SenderDeclaration(PluginAttribute, ABC, Generic[S]):
         return copy.copy(self)
 
     @abstractmethod
-    def _make_sender(self, outlet: Outlet, attribute: str) -> S: ...
+    def _make_sender(self, roster: Roster, attribute: str) -> S: ...
 
     @property
     def _sender(self) -> S:
@@ -60,40 +62,64 @@ class Senders:
         self._make_outlet = make_outlet
         #: only for the roles that have any
         self._by_role: dict[str, list[Sender]] = {}
+        self._rosters: dict[str, list[Roster]] = {}
         self._stopping: set[str] = set()
 
-    def add_role(self, name: str, role: Role) -> list[Sender]:
-        """Give the declarations of a new role their senders, and return these."""
+    def add_role(self, name: str, role: Role) -> list[Roster]:
+        """Give the declarations of a new role their senders, and return the rosters that these share."""
         self._stopping.discard(name)
+        rosters: dict[str, Roster] = {}
         for attribute in declared_senders(type(role)):
             declaration: SenderDeclaration[Sender] = getattr(role, attribute)
-            declaration._connected = declaration._make_sender(self._make_outlet(name), attribute)
-            self._by_role.setdefault(name, []).append(declaration._connected)
-        return self._by_role.get(name, [])
+            relationship = declaration.relationship
+            if relationship not in rosters:
+                rosters[relationship] = Roster(self._make_outlet(name), relationship)
+            sender = declaration._connected = declaration._make_sender(rosters[relationship], attribute)
+            self._by_role.setdefault(name, []).append(sender)
+        if rosters:
+            self._rosters[name] = list(rosters.values())
+        return list(rosters.values())
+
+    @property
+    def are_busy(self) -> bool:
+        """True while any sender has work that needs no further member."""
+        return any(sender.is_busy for senders in list(self._by_role.values()) for sender in senders)
+
+    def record_return_of_run(self, name: str) -> None:
+        """Record that a role's ``run()`` has returned, unless it was asked to."""
+        if name not in self._stopping:
+            for sender in self._by_role.get(name, ()):
+                sender.record_return_of_run()
+
+    def expect_stop(self, name: str) -> None:
+        """Record that a role's ``run()`` is about to be stopped."""
+        if name in self._by_role:
+            self._stopping.add(name)
 
     def stop_waits(self, name: str) -> None:
         """See `Sender.stop_waits`."""
-        if name in self._by_role:
-            self._stopping.add(name)
-            for sender in self._by_role[name]:
-                sender.stop_waits()
+        for sender in self._by_role.get(name, ()):
+            sender.stop_waits()
 
     def is_caused_by_stop(self, name: str, error: BaseException) -> bool:
         """Return True if `stop_waits` explains the error with which a role's ``run()`` has ended."""
         return name in self._stopping and isinstance(error, CancelledError)
 
     def remove_role(self, name: str) -> None:
+        for roster in self._rosters.pop(name, ()):
+            roster.close()
         for sender in self._by_role.pop(name, ()):
             sender.close()
 
     def reset_after_fork(self, *, is_copy: bool) -> None:
+        renew_locks(*chain.from_iterable(self._rosters.values()))
         for sender in chain.from_iterable(self._by_role.values()):
             sender.reset_after_fork(is_copy=is_copy)
 
     def describe_waits(self) -> list[dict[str, Any]]:
-        """Return an entry of a report's `waits` for each sender whose work waits for an online member."""
+        """Return an entry of a report's `waits` for each sender whose work waits for a ready member."""
         return [
-            {"role": name, "channel": "", "reason": stall[0], "for_s": stall[1], "lacks_quorum": True}
+            {"role": name, "channel": "", **stall}
             for name, senders in list(self._by_role.items())
             for sender in senders
             if (stall := sender.describe_stall()) is not None

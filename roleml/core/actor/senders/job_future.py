@@ -4,16 +4,25 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from concurrent.futures import Future, InvalidStateError
+from concurrent import futures
+from concurrent.futures import CancelledError, Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from roleml.core.actor.senders.base import Sender
 from roleml.core.actor.senders.outlet import TaskFailure
+from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
 
 logger = logging.getLogger("roleml.managers.task")
+
+
+class PoolStoppedError(CancelledError, RuntimeError):
+    """The refusal of a job after the stop of the pool's role.
+
+    It has the error type of a standard executor, and that of the jobs which the stop has cancelled.
+    """
 
 
 class JobFuture(Future[Any]):
@@ -25,6 +34,8 @@ class JobFuture(Future[Any]):
         self._failure: TaskFailure | None = None
         #: removes the job from its pool after a cancellation; None once the job has left the pool
         self.withdraw: Callable[[], object] | None = None
+        #: returns a text about the job for the log; None once the job has left the pool
+        self.describe: Callable[[], str] | None = None
         self._withdraws_itself = True
         self.when_done(JobFuture._handle_cancellation)
 
@@ -39,14 +50,36 @@ class JobFuture(Future[Any]):
     def _await_outcome(self, timeout_s: float | None) -> None:
         if not self.done():
             self._sender.require_own_process()
+            deadline = Deadline(timeout_s)
             with waiting():
-                super().exception(timeout_s)
+                while not self._ends_within(deadline.next_wait_s()):
+                    self.continue_waiting(deadline)
         self.mark_as_read()
+
+    def _ends_within(self, timeout_s: float) -> bool:
+        try:
+            super().exception(timeout_s)
+        except futures.TimeoutError:
+            return False
+        return True
+
+    def _get_snapshot(self) -> Any:
+        """Mark the outcome as read. From Python 3.15, asyncio calls this instead of `result`."""
+        self.mark_as_read()
+        return super()._get_snapshot()  # type: ignore[misc, unused-ignore]  # earlier versions lack it
 
     def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
         super().add_done_callback(partial(_run_callback, self._sender, fn))
 
     # for the pool
+
+    def continue_waiting(self, deadline: Deadline) -> None:
+        """Log a long wait for this job, if that is due. Raises TimeoutError at the deadline."""
+        describe = self.describe
+        job = "a job" if describe is None else describe()
+        if deadline.exhausted:
+            raise futures.TimeoutError(f"the time has run out for {job}")
+        deadline.report(logger, "waiting for %s", job)
 
     def when_done(self, callback: Callable[[Any], object]) -> None:
         """Work like `add_done_callback`, for a function that never waits for a job."""
@@ -92,6 +125,8 @@ def _run_callback(sender: Sender, callback: Callable[[Future[Any]], object], fut
     with sender.outlet.ctx.activate():
         try:
             callback(future)
+        except PoolStoppedError as error:  # it has tried to replace a job that the stop has cancelled
+            logger.info("%s", error)
         except BaseException as error:  # such as a failed check of pytest; the pool must go on
             sender.outlet.failures.add(f"a callback of {sender.outlet.source}", sender.title, error)
             if isinstance(error, KeyboardInterrupt):

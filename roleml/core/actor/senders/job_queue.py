@@ -7,13 +7,42 @@ number of members, and nothing takes longer because many jobs wait for their fir
 from __future__ import annotations
 
 import itertools
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar, cast
+from enum import IntEnum
+from typing import Generic, NamedTuple, TypeVar, cast
 
 from roleml.core.context import RoleInstanceID
 
+T = TypeVar("T")
 J = TypeVar("J", bound="QueuedJob")
+
+
+class Standing(IntEnum):
+    """The degrees to which an online member is fit for a job. Only `HELD` affects a session's member."""
+
+    READY = 0
+    SUSPECT = 1
+    """It comes last among equally busy members."""
+    AVOIDED = 2
+    """It gets no job while any member is in better standing."""
+    RESTING = 3
+    """It gets no job, since its last ones have failed."""
+    HELD = 4
+    """It gets no job until it has answered."""
+
+
+class _Place(NamedTuple):
+    """The order in which members with a free slot get jobs, the lowest first."""
+
+    #: 0 for a fit member, 1 for another one that has a session, and 2 for any other avoided member
+    tier: int
+    load: int
+    is_suspect: bool
+
+
+_AVOIDED_TIER = 2
+_READY, _SUSPECT = Standing.READY, Standing.SUSPECT  # each job reads these, and an enum is slow
 
 
 @dataclass(eq=False)
@@ -37,15 +66,17 @@ class QueuedJob:
     affinity: Affinity | None
     #: counts the submissions
     number: int = field(default=0, init=False)
-    #: the member that runs it
-    member: RoleInstanceID | None = field(default=None, init=False)
+    #: the members at which it occupies a slot, the latest one last; some may be cut off
+    members: tuple[RoleInstanceID, ...] = field(default=(), init=False)
 
 
 @dataclass(eq=False)
 class _Member(Generic[J]):
     id: RoleInstanceID
-    #: false while it gets no new jobs
-    is_open: bool = False
+    #: None while it is suspended
+    standing: Standing | None = None
+    #: None unless it has a free slot, and may use it
+    place: _Place | None = None
     running: dict[J, None] = field(default_factory=dict)
     #: the jobs of its sessions that were due while it had no free slot
     parked: OrderedDict[J, None] = field(default_factory=OrderedDict)
@@ -63,48 +94,66 @@ class JobQueue(Generic[J]):
         #: the jobs that wait for another attempt, ahead of the others, by their numbers
         self._requeued: dict[int, J] = {}
         self._members: dict[RoleInstanceID, _Member[J]] = {}
-        #: by the number of running jobs: the open members with a free slot, the longest idle one first
-        self._free: dict[int, OrderedDict[_Member[J], None]] = {}
+        #: by their places: the members that can take a job, the longest idle one first
+        self._free: dict[_Place, OrderedDict[_Member[J], None]] = {}
         #: the members that may have both a parked job and a free slot
         self._may_unpark = OrderedDict[_Member[J], None]()
-        self._open_members = 0
+        #: counts the members that are not suspended
+        self._standings = Counter[Standing]()
         self._numbers = itertools.count(1)  # of jobs and of sessions
 
     @property
+    def open_members(self) -> int:
+        """The number of members that are not suspended."""
+        return self._standings.total()
+
+    @property
     def stalled_jobs(self) -> int:
-        """The number of waiting jobs if no member is open, and otherwise 0."""
-        return 0 if self._open_members else len(self._waiting) + len(self._requeued)
+        """The number of waiting jobs if each member is suspended, resting or held, and otherwise 0."""
+        if self._has_fit_member() or self._standings[Standing.AVOIDED]:
+            return 0
+        return len(self._waiting) + len(self._requeued)
+
+    def _has_fit_member(self) -> bool:
+        return bool(self._standings[_READY] or self._standings[_SUSPECT])
 
     def jobs(self) -> list[J]:
         """Return all unfinished jobs, the running ones first."""
         running = (job for member in self._members.values() for job in member.running)
         parked = (job for member in self._members.values() for job in member.parked)
-        return [*running, *parked, *self._requeued.values(), *self._waiting]
+        return list(dict.fromkeys([*running, *parked, *self._requeued.values(), *self._waiting]))
 
     # members
 
-    def open(self, member_id: RoleInstanceID) -> None:
-        """Let a member get jobs."""
-        member = self._members.setdefault(member_id, _Member(member_id))
-        if not member.is_open:
-            member.is_open = True
-            self._open_members += 1
-            self._offer_slot(member)
+    def rank(self, member_id: RoleInstanceID, standing: Standing) -> bool:
+        """Let a member get jobs according to its standing. Return True if that has changed."""
+        if member_id not in self._members:
+            self._members[member_id] = _Member(member_id)
+        member = self._members[member_id]
+        if member.standing is standing:
+            return False
+        self._set_standing(member, standing)
+        return True
 
     def suspend(self, member_id: RoleInstanceID) -> list[J]:
         """Give a member no new jobs, and break its sessions. Return their jobs, for `remove`."""
         member = self._members.get(member_id)
-        if member is None or not member.is_open:
+        if member is None:
             return []
-        self._withdraw_slot(member)
-        member.is_open = False
-        self._open_members -= 1
+        self._set_standing(member, None)
         return [job for affinity in list(member.affinities) for job in self.break_session(affinity)]
+
+    def _set_standing(self, member: _Member[J], standing: Standing | None) -> None:
+        if member.standing is not None:
+            self._standings[member.standing] -= 1
+        if standing is not None:
+            self._standings[standing] += 1
+        member.standing = standing
+        self._update_place(member)
 
     def break_session(self, affinity: Affinity) -> list[J]:
         """Mark a session as broken. Return its jobs, for `remove`."""
-        assert affinity.member is not None
-        del self._members[affinity.member].affinities[affinity]
+        self._untie(affinity)
         affinity.is_broken = True
         return cast("list[J]", list(affinity.jobs))
 
@@ -127,18 +176,21 @@ class JobQueue(Generic[J]):
             job.affinity.jobs[job] = None
 
     def start_next(self) -> J | None:
-        """Return the next job that can start, with its `member` set, and occupy a slot for it."""
+        """Return the next job that can start, and occupy a slot for it at the last of its `members`."""
         while self._may_unpark:
             member, _ = self._may_unpark.popitem(last=False)
-            if member.parked and self._has_free_slot(member):
+            if member.parked and member.place is not None:
                 job, _ = member.parked.popitem(last=False)
                 return self._start(job, member)
         while self._free and (self._requeued or self._waiting):
+            place = min(self._free)
+            if place.tier == _AVOIDED_TIER and self._has_fit_member():
+                return None
             job = self._pop_first()
             if job.affinity is None:
-                return self._start(job, next(iter(self._free[min(self._free)])))
+                return self._start(job, next(iter(self._free[place])))
             member = self._member_of(job.affinity)
-            if self._has_free_slot(member):
+            if member.place is not None:
                 return self._start(job, member)
             member.parked[job] = None
         return None
@@ -150,23 +202,23 @@ class JobQueue(Generic[J]):
         return job
 
     def requeue(self, job: J) -> None:
-        """Move a running job to the head of the queue."""
-        self._release_slot(job)
+        """Put a job at the head of the queue. It keeps any slots."""
         self._requeued[job.number] = job
+
+    def resume(self, job: J) -> None:
+        """Undo `requeue`, if the job still waits."""
+        self._requeued.pop(job.number, None)
 
     def remove(self, job: J) -> None:
         """Remove a job that is waiting or running."""
         affinity = job.affinity
-        if job.member is not None:
-            self._release_slot(job)
-        elif job in self._waiting:
-            del self._waiting[job]
-        elif job.number in self._requeued:
-            del self._requeued[job.number]
-        else:
-            assert affinity is not None
-            del self._member_of(affinity).parked[job]
+        for member_id in job.members:
+            self.release_slot(job, member_id)
+        self._waiting.pop(job, None)
+        self._requeued.pop(job.number, None)
         if affinity is not None:
+            if affinity.member is not None:
+                self._members[affinity.member].parked.pop(job, None)
             del affinity.jobs[job]
             self._untie_if_finished(affinity)
 
@@ -176,51 +228,78 @@ class JobQueue(Generic[J]):
         self._untie_if_finished(affinity)
 
     def _member_of(self, affinity: Affinity) -> _Member[J]:
-        """Return the member of a session. A new one gets the member that has the fewest."""
+        """Return the member of a session. A new one gets a fit member that has the fewest."""
         if affinity.member is None:
             chosen = min(
-                (member for member in self._members.values() if member.is_open),
-                key=lambda member: (len(member.affinities), len(member.running), member.last_session),
+                (member for member in self._members.values() if member.standing is not None),
+                key=_order_for_sessions,
             )
             chosen.affinities[affinity] = None
             chosen.last_session = next(self._numbers)
             affinity.member = chosen.id
+            self._update_place(chosen)
         return self._members[affinity.member]
 
     def _untie_if_finished(self, affinity: Affinity) -> None:
         is_finished = not affinity.is_open and not affinity.jobs
         if is_finished and affinity.member is not None and not affinity.is_broken:
-            self._members[affinity.member].affinities.pop(affinity, None)
+            self._untie(affinity)
+
+    def _untie(self, affinity: Affinity) -> None:
+        assert affinity.member is not None
+        member = self._members[affinity.member]
+        member.affinities.pop(affinity, None)
+        self._update_place(member)
 
     # slots
 
     def _start(self, job: J, member: _Member[J]) -> J:
-        self._withdraw_slot(member)
         member.running[job] = None
-        job.member = member.id
-        self._offer_slot(member)
+        job.members += (member.id,)
+        self._update_place(member)
         return job
 
-    def _release_slot(self, job: J) -> None:
-        assert job.member is not None
-        member = self._members[job.member]
-        self._withdraw_slot(member)
+    def release_slot(self, job: J, member_id: RoleInstanceID) -> None:
+        """Free a job's slot at one of its members."""
+        member = self._members[member_id]
         del member.running[job]
-        job.member = None
-        self._offer_slot(member)
+        job.members = without(job.members, member_id)
+        self._update_place(member)
 
-    def _has_free_slot(self, member: _Member[J]) -> bool:
-        return member.is_open and len(member.running) < self._slots
-
-    def _offer_slot(self, member: _Member[J]) -> None:
-        if self._has_free_slot(member):
-            self._free.setdefault(len(member.running), OrderedDict())[member] = None
+    def _update_place(self, member: _Member[J]) -> None:
+        old, new = member.place, self._place_of(member)
+        if new == old:
+            return
+        if old is not None:
+            del self._free[old][member]
+            if not self._free[old]:
+                del self._free[old]
+        if new is not None:
+            self._free.setdefault(new, OrderedDict())[member] = None
             if member.parked:
                 self._may_unpark[member] = None
+        member.place = new
 
-    def _withdraw_slot(self, member: _Member[J]) -> None:
-        if self._has_free_slot(member):
-            load = len(member.running)
-            del self._free[load][member]
-            if not self._free[load]:
-                del self._free[load]
+    def _place_of(self, member: _Member[J]) -> _Place | None:
+        standing, load = member.standing, len(member.running)
+        if standing is None or load >= self._slots:
+            return None
+        if standing <= _SUSPECT:
+            return _Place(0, load, standing is _SUSPECT)
+        if standing is Standing.HELD:
+            return None
+        if member.affinities:
+            return _Place(1, load, standing is Standing.RESTING)
+        return _Place(_AVOIDED_TIER, load, False) if standing is Standing.AVOIDED else None
+
+
+def _order_for_sessions(member: _Member[J]) -> tuple[int, ...]:
+    assert member.standing is not None
+    unfitness = max(member.standing, _SUSPECT)
+    return unfitness, len(member.affinities), len(member.running), member.standing, member.last_session
+
+
+def without(items: tuple[T, ...], item: T) -> tuple[T, ...]:
+    """Return a tuple without the first occurrence of one of its items."""
+    index = items.index(item)
+    return items[:index] + items[index + 1 :]

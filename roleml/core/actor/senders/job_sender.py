@@ -6,30 +6,35 @@ import contextvars
 import itertools
 import logging
 import time
+from collections import deque
 from collections.abc import Collection, Reversible
 from dataclasses import dataclass, field
 from functools import partial
 
 from roleml.core.actor.senders.base import Send, Sender
-from roleml.core.actor.senders.job_future import JobFuture
-from roleml.core.actor.senders.job_queue import Affinity, JobQueue, QueuedJob
-from roleml.core.actor.senders.outlet import Outcome, Outlet, TaskFailure, is_answer
+from roleml.core.actor.senders.job_future import JobFuture, PoolStoppedError
+from roleml.core.actor.senders.job_queue import Affinity, JobQueue, QueuedJob, without
+from roleml.core.actor.senders.outlet import Outcome, TaskFailure, is_answer, is_from_successor
+from roleml.core.actor.senders.roster import Pool, Roster
 from roleml.core.context import RoleInstanceID
 from roleml.core.executions import executions_here
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.exceptions import MessagingError
-from roleml.messaging.requests import Pending, Restarts
+from roleml.messaging.requests import Pending
 from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import shared_pool
+from roleml.shared.interruptions import is_interrupted
 from roleml.shared.units import counted, some_of
 
 logger = logging.getLogger("roleml.managers.task")
 
 #: The time without an online member after which waiting jobs are logged. At the start, none is known yet.
 STALL_WARNING_S = 3.0
+#: The further time if members are online, but have yet to answer. Loading a model takes a while.
+HELD_WARNING_S = 27.0
 #: After this many calls, the sender lets other threads run. In a simulation, each call wakes a thread of
 #: its member. If hundreds compete for the GIL, a tiny job costs 50% more.
 CALLS_BEFORE_YIELD = 24
@@ -46,12 +51,16 @@ class SessionState(Affinity):
     loss: TaskFailure | None = None
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class _Attempt:
     """One call of a job's task. The request is missing while it is being sent."""
 
     member: RoleInstanceID
+    #: the id of the process that it is meant for, if that is known
+    process: str
     task: Pending | None = None
+    #: true from the loss of its member until the return of the same process
+    is_cut_off: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -63,9 +72,9 @@ class _Job(QueuedJob):
     context: contextvars.Context
     #: the task that has submitted it, and whose cancellation cancels it
     submitter: Cancellation | None
-    #: None while it waits, and after its end
-    attempt: _Attempt | None = None
-    #: the members whose loss has ended an attempt
+    #: one for each of its `members`; the first answer counts
+    attempts: tuple[_Attempt, ...] = ()
+    #: the members that were lost during an attempt, and whose process has not returned
     losses: tuple[RoleInstanceID, ...] = ()
 
 
@@ -80,24 +89,34 @@ class _SubmittedJobs:
         shared_pool().submit(partial(_cancel_all, list(self.futures)))
 
 
-class JobSender(Sender):
+class JobSender(Sender, Pool):
     """The jobs of one `WorkerPool`. Futures are completed without the lock, since they run callbacks."""
 
-    def __init__(self, outlet: Outlet, attribute: str, relationship: str, slots: int, attempts: int) -> None:
-        super().__init__(outlet, attribute, relationship)
+    def __init__(
+        self, roster: Roster, attribute: str, *, slots: int, attempts: int, rest_after: int | None
+    ) -> None:
+        super().__init__(roster, attribute)
+        roster.pools.append(self)
+        self.rest_after = rest_after
         self._attempts = attempts
         self._queue = JobQueue[_Job](slots)
+        #: the calls that `fill_slots` has decided on
+        self._decided: deque[Send] = deque()
         self._by_submitter: dict[Cancellation, _SubmittedJobs] = {}
         #: While its role stops, the pool only takes the jobs of handlers. Once closed, it takes none.
         self._is_stopping = self._is_closed = False
-        #: the time for which jobs have waited without an online member
+        #: the number of the newest job that was unfinished when ``run()`` returned, or 0
+        self._last_left_job = 0
+        #: the channel of each `map` whose results nobody has begun to read
+        self.unread_maps: dict[object, str] = {}
+        #: the time for which jobs have waited without a ready member
         self._stall: Deadline | None = None
         self._call_numbers = itertools.count(1)
 
     def submit(self, channel: str, message: Message, session: SessionState | None) -> JobFuture:
         """Queue a job. See `WorkerPool.submit`."""
         check_cancelled()
-        message = self.outlet.copy(message, f"{self.title} ({channel})")
+        message, _ = self.outlet.copy(message, f"{self.title} ({channel})")
         context = contextvars.copy_context()
         submitter = current_cancellation.get()
         if submitter is not None:
@@ -118,7 +137,7 @@ class JobSender(Sender):
         elif session is not None and session.is_broken:
             self._fail_in_session([job])
         else:
-            future.cancel()
+            raise PoolStoppedError(f"{self.title} takes no more jobs, since its role has been stopped")
         return future
 
     def end_session(self, session: SessionState) -> None:
@@ -128,6 +147,7 @@ class JobSender(Sender):
     def _add(self, job: _Job) -> None:
         self._queue.add(job)
         job.future.withdraw = partial(self._withdraw, job)
+        job.future.describe = partial(self._describe_job, job)
         if job.submitter is None:
             return
         jobs = self._by_submitter.get(job.submitter)
@@ -140,7 +160,8 @@ class JobSender(Sender):
 
     def _remove(self, job: _Job) -> None:
         self._queue.remove(job)
-        job.attempt = job.future.withdraw = None
+        job.attempts = ()
+        job.future.withdraw = job.future.describe = None
         if job.submitter is not None:
             jobs = self._by_submitter[job.submitter]
             del jobs.futures[job.future]
@@ -153,41 +174,84 @@ class JobSender(Sender):
         with self._lock:
             if job.future.withdraw is None:
                 return
-            attempt = job.attempt
+            attempts = job.attempts
             self._remove(job)
+            for attempt in attempts:
+                self._roster.record_cancellation(attempt.member, self)
             self._track_stall()
-        if attempt is not None:
-            self._cancel_tasks([attempt])
+        if attempts:
+            self._cancel_tasks(attempts)
             self.continue_in_background()
+
+    def _abort(self, job: _Job) -> None:
+        """Remove a job, and cancel its unfinished tasks."""
+        for attempt in job.attempts:
+            self._end_attempt(job, attempt)
+        self._remove(job)
+
+    def _has_work(self) -> bool:
+        return self._queue.open_members > 0 and bool(self._queue.jobs())
 
     # attempts
 
     def _next_send(self) -> Send | None:
-        while (job := self._queue.start_next()) is not None and job.future.cancelled():
-            self._remove(job)
+        return self._send_decided if self._decided else self._begin_attempt()
+
+    def fill_slots(self) -> None:
+        self._decided.extend(iter(self._begin_attempt, None))
+
+    def send_filled_slots(self) -> None:
+        if self._decided:
+            self._send_one()
+
+    def _send_decided(self) -> None:
+        while self._decided:
+            self._decided.popleft()()
+
+    def _begin_attempt(self) -> Send | None:
+        job = self._start_next_job()
         self._track_stall()
         if job is None:
             return None
-        assert job.member is not None
-        job.attempt = _Attempt(job.member)
-        return partial(job.context.run, self._send, job, job.attempt)
+        member = job.members[-1]
+        attempt = _Attempt(member, self._roster.identity(member).process)
+        job.attempts += (attempt,)
+        return partial(job.context.run, self._send, job, attempt)
+
+    def _start_next_job(self) -> _Job | None:
+        while (job := self._queue.start_next()) is not None:
+            member = job.members[-1]
+            if job.future.cancelled():
+                self._abort(job)
+            elif job.losses and self._roster.ask_if_unheard(member):
+                self._queue.release_slot(job, member)
+                self._queue.requeue(job)
+            else:
+                break
+        return job
 
     def _send(self, job: _Job, attempt: _Attempt) -> None:
-        restarts = Restarts.IGNORE if job.affinity is None else Restarts.IDENTIFY
         try:
-            (task,) = self.outlet.post([attempt.member], job.channel, job.message, restarts)
+            (task,) = self.outlet.post([attempt.member], job.channel, job.message, attempt.process)
         except KeyboardInterrupt:
             with self._lock:
-                if job.attempt is attempt:
-                    self._retry(job, attempt.member, counts=False)
+                if attempt in job.attempts:
+                    self._repeat(job, attempt, is_lost=False)
             raise
         attempt.task = task
-        if job.attempt is attempt:  # read after the change: whoever ends the attempt later sees the task
+        if attempt in job.attempts:  # read after the change: whoever ends the attempt later sees the task
             self._when_ended(task, partial(self._handle_ended_task, job, attempt, task))
         else:
             self.outlet.cancel(task)
         if next(self._call_numbers) % CALLS_BEFORE_YIELD == 0:
             time.sleep(0)
+
+    def _end_attempt(self, job: _Job, attempt: _Attempt) -> None:
+        """Free the slot of an attempt, and cancel its task if that is unfinished."""
+        job.attempts = without(job.attempts, attempt)
+        self._queue.release_slot(job, attempt.member)
+        if attempt.task is None or not attempt.task.done:
+            self._in_background(partial(self._cancel_tasks, [attempt]))
 
     def _cancel_tasks(self, attempts: Collection[_Attempt]) -> None:
         for attempt in attempts:
@@ -195,27 +259,41 @@ class JobSender(Sender):
                 self.outlet.cancel(attempt.task)
 
     def _handle_ended_task(self, job: _Job, attempt: _Attempt, task: Pending) -> None:
-        if job.attempt is not attempt:
+        if attempt not in job.attempts:
             return
-        outcome = self.outlet.outcome_of(task)
+        outcome = self.outlet.outcome_of(task, attempt.process)
         with self._lock:
-            if job.attempt is not attempt:
+            if attempt not in job.attempts:
                 return
-            has_ended = outcome is Outcome.ABANDONED or (
-                outcome is Outcome.ANSWERED and not self._is_from_other_instance(job, task)
-            )
-            if has_ended:
-                self._remove(job)
-            elif outcome is Outcome.ANSWERED:
+            if outcome is Outcome.ABANDONED:
+                self._abort(job)
+            elif outcome is not Outcome.ANSWERED:
+                self._roster.pause(attempt.member)
+                if attempt in job.attempts:  # otherwise, it has failed with its session
+                    self._repeat(job, attempt, is_lost=outcome is Outcome.LOST)
+                return
+            elif self._is_from_other_instance(job, task):
                 self._break_sessions(self._queue.break_session(_session_of(job)))
+                return
             else:
-                self._pause(attempt.member)
-                if job.attempt is attempt:  # otherwise, it has failed with its session
-                    self._retry(job, attempt.member, counts=outcome is Outcome.LOST, cause=task.error)
+                self._take_answer(job, attempt, task)
         if outcome is Outcome.ABANDONED:
             job.future.cancel()
-        elif has_ended:
+        else:
             self._complete(job.future, task)
+
+    def _take_answer(self, job: _Job, attempt: _Attempt, task: Pending) -> None:
+        """Remove an answered job, and cancel its other attempts. Its future has yet to be completed."""
+        for other in job.attempts:
+            if other is not attempt:
+                self._end_attempt(job, other)
+                self._roster.record_cancellation(other.member, self)
+        self._remove(job)
+        if task.error is None:
+            self._roster.record_success(attempt.member, self)
+        elif rest_s := self._roster.record_failure(attempt.member, self):
+            text = f"{self.title} lets {attempt.member} rest for {rest_s:g} s, since its jobs keep failing"
+            self._in_background(partial(self._log, logging.WARNING, text))
 
     @staticmethod
     def _is_from_other_instance(job: _Job, task: Pending) -> bool:
@@ -238,20 +316,29 @@ class JobSender(Sender):
                 return
         future.fail(self.outlet.failure_of(task))
 
-    def _retry(
-        self, job: _Job, member: RoleInstanceID, *, counts: bool, cause: BaseException | None = None
-    ) -> None:
-        """Requeue a running job, or let it fail if this loss `counts` as its last attempt."""
-        if counts:
-            job.losses += (member,)
+    def _repeat(self, job: _Job, attempt: _Attempt, *, is_lost: bool) -> None:
+        """End an attempt that will get no answer, and offer its job to other members."""
+        self._end_attempt(job, attempt)
+        if not attempt.is_cut_off:  # otherwise, its loss has been handled
+            self._offer_again(job, attempt, is_lost=is_lost)
+
+    def _offer_again(self, job: _Job, attempt: _Attempt, *, is_lost: bool) -> None:
+        """Requeue a job unless it runs at an online member, or let it fail after too many losses."""
+        if is_lost:
+            job.losses += (attempt.member,)
+            self._roster.record_loss()
+        if not all(each.is_cut_off for each in job.attempts):
+            return
         if len(job.losses) < self._attempts:
-            text = f"{self.title} repeats a job of {job.channel!r}, since {member} has not finished it"
-            shared_pool().submit(partial(self._log, logging.INFO, text))
-            job.attempt = None
+            text = (
+                f"{self.title} repeats a job of {job.channel!r}, since {attempt.member} has not finished it"
+            )
+            self._in_background(partial(self._log, logging.INFO, text))
             self._queue.requeue(job)
         else:
-            self._remove(job)
-            shared_pool().submit(partial(self._give_up, job, cause))
+            cause = None if attempt.task is None else attempt.task.error
+            self._abort(job)
+            self._in_background(partial(self._give_up, job, cause))
 
     def _give_up(self, job: _Job, cause: BaseException | None) -> None:
         text = (
@@ -265,44 +352,61 @@ class JobSender(Sender):
 
     # members
 
-    def _open(self, member: RoleInstanceID) -> None:
-        self._queue.open(member)
+    def admit(self, member: RoleInstanceID) -> None:
+        self.rank(member)
+        process = self._roster.identity(member).process
+        for job, attempt in self._attempts_at(member):
+            if attempt.process != "" and attempt.process == process:
+                self._resume(job, attempt)
+            elif attempt.process != "" or attempt.is_cut_off:
+                self._repeat(job, attempt, is_lost=False)
 
-    def _suspend(self, member: RoleInstanceID) -> None:
-        for job in self._queue.running_at(member):
-            self._take_waiting_answer(job)
+    def _resume(self, job: _Job, attempt: _Attempt) -> None:
+        """Take back the loss of an attempt, if there was one, since its process is online."""
+        if attempt.is_cut_off:
+            attempt.is_cut_off = False
+            job.losses = without(job.losses, attempt.member)
+            self._queue.resume(job)
+
+    def rank(self, member: RoleInstanceID) -> None:
+        if self._queue.rank(member, self._roster.standing(member, self)):
+            self.continue_in_background()
+
+    def suspend(self, member: RoleInstanceID) -> None:
+        for job, attempt in self._attempts_at(member):
+            self._take_waiting_answer(job, attempt)
         self._break_sessions(self._queue.suspend(member))
 
-    def _take_waiting_answer(self, job: _Job) -> None:
+    def _take_waiting_answer(self, job: _Job, attempt: _Attempt) -> None:
         """Complete a running job if its answer has arrived, since the news of a stop may overtake that."""
-        task = None if job.attempt is None else job.attempt.task
-        if task is not None and is_answer(task) and not self._is_from_other_instance(job, task):
-            self._remove(job)
-            shared_pool().submit(partial(self._complete, job.future, task))
+        task = attempt.task
+        if task is None or not is_answer(task) or is_from_successor(task, attempt.process):
+            return
+        if not self._is_from_other_instance(job, task):
+            self._take_answer(job, attempt, task)
+            self._in_background(partial(self._complete, job.future, task))
 
-    def _drop(self, member: RoleInstanceID, *, has_crashed: bool) -> None:
-        self._suspend(member)
-        jobs = self._queue.running_at(member)
-        self._cancel_in_background(jobs)
-        for job in jobs:
-            self._retry(job, member, counts=has_crashed)
+    def cut_off(self, member: RoleInstanceID) -> None:
+        for job, attempt in self._attempts_at(member):
+            if not attempt.is_cut_off:
+                attempt.is_cut_off = True
+                self._offer_again(job, attempt, is_lost=True)
+
+    def drop(self, member: RoleInstanceID) -> None:
+        for job, attempt in self._attempts_at(member):
+            self._repeat(job, attempt, is_lost=False)
         self._queue.forget(member)
 
-    def _cancel_in_background(self, jobs: Collection[_Job]) -> None:
-        """End the attempts of these jobs, and cancel their tasks."""
-        attempts = [job.attempt for job in jobs if job.attempt is not None]
-        for job in jobs:
-            job.attempt = None
-        if attempts:
-            shared_pool().submit(partial(self._cancel_tasks, attempts))
+    def _attempts_at(self, member: RoleInstanceID) -> list[tuple[_Job, _Attempt]]:
+        jobs = self._queue.running_at(member)
+        return [(job, attempt) for job in jobs for attempt in job.attempts if attempt.member == member]
 
     def _break_sessions(self, jobs: Collection[_Job]) -> None:
         """Remove the jobs of broken sessions, and let them fail."""
         if jobs:
-            self._cancel_in_background(jobs)
             for job in jobs:
-                self._remove(job)
-            shared_pool().submit(partial(self._fail_in_session, jobs))
+                self._abort(job)
+            self._in_background(partial(self._fail_in_session, jobs))
 
     def _fail_in_session(self, jobs: Collection[_Job]) -> None:
         for job in jobs:
@@ -316,7 +420,12 @@ class JobSender(Sender):
                 session.loss = session.loss or self.outlet.loss(session.member, job.channel, text)
             job.future.fail(session.loss)
 
-    # waits without an online member
+    # waits
+
+    def _describe_job(self, job: _Job) -> str:
+        members = [str(attempt.member) for attempt in job.attempts if not attempt.is_cut_off]
+        state = f"is at {some_of(members)}" if members else "has no free member yet"
+        return f"a job of {job.channel!r} in {self.title}, which {state}"
 
     def _track_stall(self) -> None:
         if not self._queue.stalled_jobs:
@@ -325,47 +434,85 @@ class JobSender(Sender):
             self._stall = Deadline()
             shared_clock().after(STALL_WARNING_S, partial(self._warn_of_stall, self._stall))
 
-    def _warn_of_stall(self, stall: Deadline) -> None:
+    def _warn_of_stall(self, stall: Deadline, *, spares_held_members: bool = True) -> None:
         described = self.describe_stall()
-        if described is not None and self._stall is stall:
-            self._log(logging.WARNING, f"{self.title}: {described[0]}")
+        if described is None or self._stall is not stall:
+            return
+        if spares_held_members and not described["lacks_quorum"]:
+            shared_clock().after(
+                HELD_WARNING_S, partial(self._warn_of_stall, stall, spares_held_members=False)
+            )
+        else:
+            self._log(logging.WARNING, f"{self.title}: {described['reason']}")
 
     def _log(self, level: int, text: str) -> None:
         with self.outlet.ctx.activate():
             logger.log(level, "%s", text)
 
-    def describe_stall(self) -> tuple[str, float] | None:
-        stall, jobs = self._stall, self._queue.stalled_jobs
-        if stall is None or not jobs:
-            return None
+    def describe_stall(self) -> dict[str, object] | None:
+        with self._lock:
+            stall, jobs = self._stall, self._queue.stalled_jobs
+            if stall is None or not jobs:
+                return None
+            holds = self._roster.describe_holds()
+        cause = some_of(holds) if holds else self._describe_absence()
+        reason = f"{counted(jobs, 'job')} cannot start, since {cause}"
+        return {"reason": reason, "for_s": stall.waited_s, "lacks_quorum": not holds}
+
+    def _describe_absence(self) -> str:
         members = self.outlet.ctx.relationships.optional_members(self.relationship)
-        if members:
-            cause = (
-                f"no member of {self.relationship!r} is online; start {some_of(sorted(map(str, members)))}"
-            )
-        else:
-            cause = f"the relationship {self.relationship!r} has no members"
-        return f"{counted(jobs, 'job')} cannot start, since {cause}", stall.waited_s
+        if not members:
+            return f"the relationship {self.relationship!r} has no members"
+        return f"no member of {self.relationship!r} is online; start {some_of(sorted(map(str, members)))}"
 
     # the end of the role
 
+    def record_return_of_run(self) -> None:
+        self._last_left_job = max((job.number for job in self._unfinished_jobs()), default=0)
+
     def stop_waits(self) -> None:
-        with self._lock:
-            self._is_stopping = True
-            jobs = self._queue.jobs()
+        self._is_stopping = True
+        self.unread_maps.clear()  # the stop may keep run() from reading them
+        jobs = self._unfinished_jobs()
         self._cancel_at_stop([job for job in jobs if not job.context.copy().run(executions_here)])
 
     def close(self) -> None:
+        self._is_closed = True
+        self._cancel_at_stop(self._unfinished_jobs())
+        if not self._is_broken_off():
+            for key in list(self.unread_maps):
+                self.warn_of_unread_map(key)
+        self.unread_maps.clear()
+
+    def _unfinished_jobs(self) -> list[_Job]:
         with self._lock:
-            self._is_closed = True
-            self._pauses.clear()
-            jobs = self._queue.jobs()
-        self._cancel_at_stop(jobs)
+            return self._queue.jobs()
+
+    def _is_broken_off(self) -> bool:
+        """Return True if a signal or a crash ends the role, so that its work is not expected to be done."""
+        return self.outlet.is_killed or is_interrupted()
 
     def _cancel_at_stop(self, jobs: Collection[_Job]) -> None:
-        if jobs:
-            self._log(logging.INFO, f"{self.title} cancels {counted(len(jobs), 'job')}, since its role stops")
-            _cancel_all([job.future for job in jobs])
+        if not jobs:
+            return
+        text = f"{self.title} cancels {counted(len(jobs), 'job')}, since its role stops"
+        if any(job.number <= self._last_left_job for job in jobs) and not self._is_broken_off():
+            self._log(
+                logging.WARNING, f"{text}; run() must wait for the futures of its jobs before it returns"
+            )
+        else:
+            self._log(logging.INFO, text)
+        _cancel_all([job.future for job in jobs])
+
+    def warn_of_unread_map(self, key: object) -> None:
+        """Warn that a `map` has run no job, if it is still among the `unread_maps`."""
+        channel = self.unread_maps.pop(key, None)
+        if channel is not None and not self._is_forked:
+            self._log(
+                logging.WARNING,
+                f"{self.title}.map has run no job of {channel!r}, since its results were never read; "
+                "loop over them, or pass them to list()",
+            )
 
 
 def _cancel_all(futures: Reversible[JobFuture]) -> None:

@@ -5,25 +5,33 @@ from __future__ import annotations
 import contextvars
 import logging
 import threading
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 
 from roleml.core.actor.error_translation import at_caller
-from roleml.core.actor.senders.base import FIRST_PAUSE_S, Send, Sender
+from roleml.core.actor.senders.base import Send, Sender
 from roleml.core.actor.senders.declaration import SenderDeclaration
-from roleml.core.actor.senders.outlet import Outcome, Outlet, confirms
+from roleml.core.actor.senders.outlet import Identity, Outcome, confirms, identity_in
+from roleml.core.actor.senders.roster import FIRST_PAUSE_S, Roster
 from roleml.core.context import RoleInstanceID
+from roleml.core.executions import executions_here
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, Message, Payloads
 from roleml.messaging.cancellation import current_cancellation
-from roleml.messaging.requests import Pending, Restarts
+from roleml.messaging.requests import Pending
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import shared_pool, waiting
+from roleml.shared.executors import waiting
 from roleml.shared.units import some_of
 
 logger = logging.getLogger("roleml.managers.task")
+
+#: Jobs avoid a member that takes a larger value, and a newer value never restarts such a download.
+LARGE_BYTES = 256 << 10
+#: The longest `flush` that ``run()`` may begin during its role's stop, for a last value.
+LAST_FLUSH_S = 2.0
 
 _EXAMPLE = "policy = rml.LatestValue('worker', 'adopt')"
 
@@ -32,7 +40,13 @@ _EXAMPLE = "policy = rml.LatestValue('worker', 'adopt')"
 class _Delivery:
     """A value on its way to one member. The request is missing while it is being sent."""
 
+    version: int
+    is_large: bool
+    #: the process that its member had at the start
+    process: str
     task: Pending | None = None
+    #: if its member has returned meanwhile: the version that was the latest then
+    version_at_return: int = 0
 
 
 class ValueSender(Sender):
@@ -41,38 +55,53 @@ class ValueSender(Sender):
     Dicts serve as ordered sets, so that the same seed gives the same run.
     """
 
-    def __init__(self, outlet: Outlet, attribute: str, relationship: str, channel: str) -> None:
-        super().__init__(outlet, attribute, relationship)
+    def __init__(self, roster: Roster, attribute: str, channel: str) -> None:
+        super().__init__(roster, attribute)
         self._channel = channel
         self._changed = threading.Condition(self._lock)
         self._latest: Message | None = None
+        #: counts the published values
+        self._version = 0
+        self._is_large = False
         self._online: dict[RoleInstanceID, None] = {}
+        #: those to lost members stay, since a member may only be cut off
         self._deliveries: dict[RoleInstanceID, _Delivery] = {}
         #: the idle members that lack the latest value
         self._due: dict[RoleInstanceID, None] = {}
-        #: the members that need the latest value after their current delivery
-        self._behind: set[RoleInstanceID] = set()
+        #: for each member: the role object that has taken the latest value, if it has told its identity
+        self._holders: dict[RoleInstanceID, Identity] = {}
         #: the online members that have failed to take the latest value
         self._failed: set[RoleInstanceID] = set()
-        self._is_closed = False
+        #: the deadlines of the waits in `flush` that a stop must end
+        self._flushes_of_run: set[Deadline] = set()
+        self._is_stopping = self._is_closed = False
 
     def publish(self, message: Message) -> None:
         """See `LatestValue.publish`."""
-        message = self.outlet.copy(message, self.title)
+        message, nbytes = self.outlet.copy(message, self.title)
         with self._lock:
             if self._is_closed:
                 raise HandlerError(f"{self.title} cannot publish, since its role has ended")
             self._latest = message
+            self._version += 1
+            self._is_large = nbytes > LARGE_BYTES
+            self._holders.clear()
             for member in self._online:
                 self._mark_outdated(member)
+            for member in [member for member in self._deliveries if member not in self._online]:
+                self._cancel_if_replaced(member)
         self._send_one()
 
     def _mark_outdated(self, member: RoleInstanceID) -> None:
+        """Let an online member get the latest value, after any delivery that is on its way."""
         self._failed.discard(member)
-        if member in self._deliveries:
-            self._behind.add(member)
-        elif self._latest is not None:
+        if self._is_large:
+            self._roster.record_download(member, self)
+        if member not in self._deliveries:
             self._due[member] = None
+
+    def _has_work(self) -> bool:
+        return bool(self._due) or any(member in self._online for member in self._deliveries)
 
     # deliveries
 
@@ -80,7 +109,10 @@ class ValueSender(Sender):
         if not self._due:
             return None
         assert self._latest is not None
-        deliveries = {member: _Delivery() for member in self._due}
+        deliveries = {
+            member: _Delivery(self._version, self._is_large, self._roster.identity(member).process)
+            for member in self._due
+        }
         self._deliveries |= deliveries
         self._due.clear()
         return partial(contextvars.Context().run, self._send, self._latest, deliveries)
@@ -88,13 +120,13 @@ class ValueSender(Sender):
     def _send(self, message: Message, deliveries: dict[RoleInstanceID, _Delivery]) -> None:
         try:
             with self.outlet.ctx.activate():
-                tasks = self.outlet.post(list(deliveries), self._channel, message, Restarts.IGNORE)
+                tasks = self.outlet.post(list(deliveries), self._channel, message)
         except KeyboardInterrupt:
             self._repeat(deliveries)
             raise
         for (member, delivery), task in zip(deliveries.items(), tasks, strict=True):
             delivery.task = task
-            if self._deliveries.get(member) is delivery:  # read after the change: a later `_drop` sees it
+            if self._deliveries.get(member) is delivery:  # read after the change: a later `_cancel` sees it
                 self._when_ended(task, partial(self._handle_ended_task, member, delivery, task))
             else:
                 self.outlet.cancel(task)
@@ -105,8 +137,19 @@ class ValueSender(Sender):
             for member, delivery in deliveries.items():
                 if self._deliveries.get(member) is delivery:
                     del self._deliveries[member]
-                    self._behind.discard(member)
-                    self._open(member)
+                    if member in self._online:
+                        self._mark_outdated(member)
+
+    def _cancel(self, member: RoleInstanceID) -> None:
+        task = self._deliveries.pop(member).task
+        if task is not None:
+            self._in_background(partial(self.outlet.cancel, task))
+
+    def _cancel_if_replaced(self, member: RoleInstanceID) -> None:
+        """Cancel the delivery to a lost member if there is a newer value, unless that wastes a download."""
+        delivery = self._deliveries[member]
+        if delivery.version < self._version and not delivery.is_large:
+            self._cancel(member)
 
     def _handle_ended_task(self, member: RoleInstanceID, delivery: _Delivery, task: Pending) -> None:
         if self._deliveries.get(member) is not delivery:
@@ -121,14 +164,37 @@ class ValueSender(Sender):
             if self._deliveries.get(member) is not delivery:
                 return
             del self._deliveries[member]
-            if outcome in (Outcome.DECLINED, Outcome.LOST):
-                self._pause(member)
-            elif member in self._behind:
-                self._behind.remove(member)
-                self._due[member] = None
-            elif task.error is not None:
-                self._failed.add(member)
+            if outcome not in (Outcome.DECLINED, Outcome.LOST):
+                self._take_answer(member, delivery, task)
+            elif delivery.version_at_return and member in self._online:  # the roster has later news
+                self._mark_outdated(member)
+            else:
+                self._roster.pause(member)
             self._changed.notify_all()
+        for pool in self._roster.pools:  # these jobs should not wait behind the next value
+            pool.send_filled_slots()
+
+    def _take_answer(self, member: RoleInstanceID, delivery: _Delivery, task: Pending) -> None:
+        is_latest = delivery.version == self._version
+        if is_latest and task.error is None and task.role_mark:
+            self._holders[member] = identity_in(task)
+        if member not in self._online:
+            return
+        is_from_present_role = not delivery.version_at_return or self._is_present(member, identity_in(task))
+        if is_from_present_role and delivery.version >= delivery.version_at_return:
+            self._roster.record_value(member, self)
+        if is_from_present_role and is_latest:
+            if task.error is not None:
+                self._failed.add(member)
+            return
+        if self._is_large:  # otherwise, a member that never catches up would never work
+            for pool in self._roster.pools:
+                pool.fill_slots()
+        self._mark_outdated(member)
+
+    def _is_present(self, member: RoleInstanceID, identity: Identity | None) -> bool:
+        """Return True if an identity is certain to be that of the role object which a member has now."""
+        return identity is not None and identity.role_mark != 0 and identity == self._roster.identity(member)
 
     def _report_failure(self, member: RoleInstanceID, error: BaseException) -> None:
         if isinstance(error, Exception):
@@ -141,24 +207,36 @@ class ValueSender(Sender):
 
     # members
 
-    def _open(self, member: RoleInstanceID) -> None:
-        if not self._is_closed:
-            self._online[member] = None
-            self._mark_outdated(member)
-            self._changed.notify_all()
+    def admit(self, member: RoleInstanceID) -> None:
+        if self._is_closed:
+            return
+        self._online[member] = None
+        self._changed.notify_all()
+        if self._latest is None or self._is_present(member, self._holders.get(member)):
+            return
+        delivery = self._deliveries.get(member)
+        if delivery is not None:
+            delivery.version_at_return = self._version
+            has_restarted = delivery.process != self._roster.identity(member).process
+            if has_restarted and delivery.version < self._version:
+                self._cancel(member)
+        self._roster.await_value(member, self)
+        self._mark_outdated(member)
 
-    def _suspend(self, member: RoleInstanceID) -> None:
+    def suspend(self, member: RoleInstanceID) -> None:
         self._online.pop(member, None)
         self._due.pop(member, None)
-        self._behind.discard(member)
         self._failed.discard(member)
-
-    def _drop(self, member: RoleInstanceID, *, has_crashed: bool) -> None:
-        self._suspend(member)
-        delivery = self._deliveries.pop(member, None)
-        if delivery is not None and delivery.task is not None:
-            shared_pool().submit(partial(self.outlet.cancel, delivery.task))
         self._changed.notify_all()
+
+    def cut_off(self, member: RoleInstanceID) -> None:
+        if member in self._deliveries:
+            self._cancel_if_replaced(member)
+
+    def drop(self, member: RoleInstanceID) -> None:
+        self._holders.pop(member, None)
+        if member in self._deliveries:
+            self._cancel(member)
 
     # waiting for the members
 
@@ -168,50 +246,53 @@ class ValueSender(Sender):
         task, wake = current_cancellation.get(), self._wake
         if task is not None:
             task.when_cancelled(wake)
+        if not executions_here():
+            self._flushes_of_run.add(deadline)
+            if self._is_stopping:
+                deadline.shorten(LAST_FLUSH_S)
         try:
             with waiting(self._describe_wait):
                 return self._latest is None or self._await_members(deadline)
         finally:
+            self._flushes_of_run.discard(deadline)
             if task is not None:
                 task.remove_callback(wake)
 
     def _await_members(self, deadline: Deadline) -> bool:
-        while self._await_deliveries(deadline):
-            if not self._lacks_online_member(deadline):
-                with self._lock:
-                    if not (self._due or self._deliveries):
-                        return not self._failed
-            elif deadline.exhausted:
+        while self._await(lambda: not self._has_work(), deadline):
+            probes = self._probe_unconfirmed_members()
+            if not self._await(partial(_are_done, probes.values()), deadline):
                 break
-            else:
-                with self._changed:
-                    if not (self._due or self._deliveries):
-                        self._changed.wait(min(FIRST_PAUSE_S, deadline.next_wait_s()))
+            in_service = [member for member, probe in probes.items() if confirms(probe, member)]
+            with self._changed:
+                if self._has_work():
+                    continue
+                if all(map(self._roster.is_confirmed, in_service)):
+                    return not self._failed
+                if deadline.exhausted:
+                    break
+                self._changed.wait(min(FIRST_PAUSE_S, deadline.next_wait_s()))
         return False
 
-    def _await_deliveries(self, deadline: Deadline) -> bool:
-        """Wait until no value is on its way. Return False at the deadline, or at the end of the role."""
+    def _await(self, condition: Callable[[], bool], deadline: Deadline) -> bool:
+        """Wait for a condition, which gets the lock. Return False at the deadline, or when the role ends."""
         while True:
             with self._changed:
                 check_cancelled()
-                if self._is_closed or not (self._due or self._deliveries):
+                if self._is_closed or condition():
                     return not self._is_closed
                 if deadline.exhausted:
                     return False
                 self._changed.wait(deadline.next_wait_s())
-            deadline.report(logger, "%s", self._describe_wait())
+            deadline.report(logger, "%s", self._describe_wait() or f"{self.title} is looking for its members")
 
-    def _lacks_online_member(self, deadline: Deadline) -> bool:
-        """Return True if a member may be in service, although its news has not arrived yet."""
+    def _probe_unconfirmed_members(self) -> dict[RoleInstanceID, Pending]:
+        """Ask the members that may be in service, although the roster does not know that yet."""
         members = self.outlet.ctx.relationships.optional_members(self.relationship)
-        probes = {member: self.outlet.probe(member) for member in members if member not in self._online}
-        for member, probe in probes.items():
-            while not probe.wait(deadline.next_wait_s()):
-                if deadline.exhausted:
-                    return True
-            if confirms(probe, member):
-                return True
-        return False
+        probes = {each: self.outlet.probe(each) for each in members if not self._roster.is_confirmed(each)}
+        for probe in probes.values():
+            self.outlet.when_done(probe, self._wake)
+        return probes
 
     def _wake(self) -> None:
         with self._changed:
@@ -219,17 +300,34 @@ class ValueSender(Sender):
 
     def _describe_wait(self) -> str:
         with self._lock:
-            members = sorted(map(str, (*self._due, *self._deliveries)))
+            members = sorted(map(str, (*self._due, *self._deliveries.keys() & self._online.keys())))
         return f"the latest value of {self.title} has yet to reach {some_of(members)}" if members else ""
+
+    # the end of the role
+
+    def stop_waits(self) -> None:
+        self._is_stopping = True
+        for deadline in self._flushes_of_run.copy():
+            deadline.shorten(0)
+        self._wake()
 
     def close(self) -> None:
         with self._changed:
-            self._is_closed = True  # the values that are on their way may still arrive
-            self._pauses.clear()
+            self._is_closed = True
+            tasks = [each.task for member, each in self._deliveries.items() if member not in self._online]
             self._online.clear()
             self._due.clear()
-            self._behind.clear()
             self._changed.notify_all()
+        for task in filter(None, tasks):  # the values for online members may still arrive
+            self.outlet.cancel(task)
+
+    def reset_after_fork(self, *, is_copy: bool) -> None:
+        super().reset_after_fork(is_copy=is_copy)
+        self._changed = threading.Condition(self._lock)
+
+
+def _are_done(requests: Iterable[Pending]) -> bool:
+    return all(request.done for request in requests)
 
 
 class LatestValue(SenderDeclaration[ValueSender]):
@@ -237,8 +335,8 @@ class LatestValue(SenderDeclaration[ValueSender]):
 
     Each value is a call of the members' task. At most one is on its way to each member, so a busy member
     skips values, and ends with the latest. Members that are idle together share one upload. A member that
-    joins or returns gets the latest value, even if it has had it before. If its handler fails, that is
-    logged, and it gets the next value.
+    joins or returns gets the latest value, unless it still has it, and until then no job from this role's
+    pools for the same relationship. If its handler fails, that is logged, and it gets the next value.
 
     Args:
         relationship: the relationship whose members get the values.
@@ -249,8 +347,8 @@ class LatestValue(SenderDeclaration[ValueSender]):
         super().__init__(relationship, _EXAMPLE)
         self.channel_name = to_standardized_name(channel_name)
 
-    def _make_sender(self, outlet: Outlet, attribute: str) -> ValueSender:
-        return ValueSender(outlet, attribute, self.relationship, self.channel_name)
+    def _make_sender(self, roster: Roster, attribute: str) -> ValueSender:
+        return ValueSender(roster, attribute, self.channel_name)
 
     def publish(
         self, args: Args | None = None, payloads: Payloads | None = None, *, message: Message | None = None
@@ -268,5 +366,6 @@ class LatestValue(SenderDeclaration[ValueSender]):
         """Wait until each online member has handled the latest value, and return True.
 
         Returns False after `timeout_s`, if a member's handler has failed on it, or if this role ends first.
+        A stop ends the wait of ``run()``, which then gets two seconds for a further `flush`.
         """
         return self._sender.flush(timeout_s)

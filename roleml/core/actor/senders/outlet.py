@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import Enum, auto
+from typing import NamedTuple
 
 from roleml.core.actor.calls import Calls
 from roleml.core.actor.error_translation import at_caller
@@ -13,9 +15,8 @@ from roleml.core.role.types import Message, as_message
 from roleml.messaging.envelope import NOT_STARTED, STOPPING, Kind, remark_of
 from roleml.messaging.exceptions import CodecError, InvocationFailedError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox, roles_in_service
-from roleml.messaging.requests import Pending, Restarts
+from roleml.messaging.requests import Pending
 from roleml.messaging.transport import Absence
-from roleml.shared.executors import Instant
 
 
 class Outcome(Enum):
@@ -29,6 +30,13 @@ class Outcome(Enum):
     """With a crash of its member, or at the broker."""
     ABANDONED = auto()
     """With the stop of the sender's own role."""
+
+
+class Identity(NamedTuple):
+    """The process of a member, and the mark of its role object. A member need not tell them."""
+
+    process: str
+    role_mark: int
 
 
 class TaskFailure:
@@ -65,49 +73,55 @@ class Outlet:
         """Wait while the role is held."""
         self._starting.wait(self.source.instance_name)
 
-    def copy(self, message: Message, where: str) -> Message:
-        """Return a message that shares no memory with this one. Raises CallerError if it cannot be sent."""
+    def copy(self, message: Message, where: str) -> tuple[Message, int]:
+        """Return a message that shares no memory with this one, and its size in bytes.
+
+        Raises:
+            CallerError: it cannot be sent.
+        """
         try:
             message = as_message(message)
         except TypeError as error:
             raise at_caller(CallerError(f"{where}: {error}")) from None
         try:
-            copy: Message = self._mailbox.copy_of(message)
+            return self._mailbox.copy_with_size(message)
         except CodecError as error:
             raise at_caller(CallerError(str(error))) from error
-        return copy
 
     def post(
-        self, members: list[RoleInstanceID], channel: str, message: Message, restarts: Restarts
+        self, members: list[RoleInstanceID], channel: str, message: Message, process: str = ""
     ) -> list[Pending]:
         """Call a task of each member, with one upload. The requests deliver all errors.
 
-        A member in this actor gets a copy, since the message may be sent again.
+        A member in this actor gets a copy, since the message may be sent again. With the id of a `process`,
+        any other process declines the task.
         """
         me = self.source.actor_name
         if all(member.actor_name != me for member in members):
-            return self._post(members, channel, message, restarts)
+            return self._post(members, channel, message, process)
         remote = [member for member in members if member.actor_name != me]
-        tasks = dict(zip(remote, self._post(remote, channel, message, restarts), strict=True))
-        return [
-            tasks.get(member) or self._post([member], channel, message, restarts)[0] for member in members
-        ]
+        tasks = dict(zip(remote, self._post(remote, channel, message, process), strict=True))
+        return [tasks.get(member) or self._post([member], channel, message, "")[0] for member in members]
 
     def _post(
-        self, members: list[RoleInstanceID], channel: str, message: Message, restarts: Restarts
+        self, members: list[RoleInstanceID], channel: str, message: Message, process: str
     ) -> list[Pending]:
         try:
             if members and members[0].actor_name == self.source.actor_name:
-                message = self._mailbox.copy_of(message)
-            return self._mailbox.post(Kind.TASK, self.source, members, channel, message, restarts=restarts)
+                message, _ = self._mailbox.copy_with_size(message)
+            return self._mailbox.post(Kind.TASK, self.source, members, channel, message, process=process)
         except Exception as error:  # noqa: BLE001  # the thread that sends has nobody to tell
             failed = [self._failed(member, channel, error) for member in members]
             for task in failed:
                 task.forsaken = self._mailbox.is_released(self.source.instance_name)
             return failed
 
-    def when_done(self, request: Pending, callback: Instant) -> None:
+    def when_done(self, request: Pending, callback: Callable[[], None]) -> None:
         self._mailbox.when_done(request, callback)
+
+    @property
+    def is_killed(self) -> bool:
+        return self._mailbox.is_killed
 
     def cancel(self, task: Pending) -> None:
         """Cancel a task, unless this actor was killed: a dead process tells its members nothing."""
@@ -117,12 +131,18 @@ class Outlet:
     def is_down(self, member: RoleInstanceID) -> bool:
         return self._mailbox.is_down(member.actor_name)
 
-    def probe(self, member: RoleInstanceID) -> Pending:
-        """Ask whether a member is in service. `confirms` reads the answer."""
-        return self._mailbox.probe(member.actor_name, [member.instance_name])
+    def process_of(self, member: RoleInstanceID) -> str:
+        """Return the id of the process that has last spoken for a member, or an empty string."""
+        return self._mailbox.process_of(member.actor_name)
 
-    def outcome_of(self, task: Pending) -> Outcome:
-        """Classify a task that is done. This may ask its member, and wait for the answer."""
+    def probe(self, member: RoleInstanceID) -> Pending:
+        """Ask whether a member is in service. `confirms` and `identity_in` read the answer."""
+        return self._mailbox.probe_role(member)
+
+    def outcome_of(self, task: Pending, process: str = "") -> Outcome:
+        """Classify a task that is done, and was meant for a `process`. This may wait for its member."""
+        if is_from_successor(task, process):
+            return self._outcome_at_ended_process(task, process)
         error = task.error
         if error is None or is_answer(task):
             return Outcome.ANSWERED
@@ -140,6 +160,13 @@ class Outlet:
         if self._is_in_service(RoleInstanceID(*task.target)):
             return Outcome.ANSWERED
         return Outcome.DECLINED  # its role was removed from an actor that still runs
+
+    def _outcome_at_ended_process(self, task: Pending, process: str) -> Outcome:
+        """Classify a task whose answer by a successor has overtaken the news of the restart."""
+        actor = task.target[0]
+        if self._mailbox.has_stopped(actor, process):
+            return Outcome.DECLINED
+        return Outcome.LOST if task.accepted or self._mailbox.has_crashed(actor) else Outcome.DECLINED
 
     def _is_in_service(self, member: RoleInstanceID) -> bool:
         probe = self.probe(member)
@@ -168,6 +195,16 @@ def is_answer(task: Pending) -> bool:
         return True
     is_lost = isinstance(error, MsgConnectionError) or _is_failure_of_transport(error)
     return task.accepted and not (is_lost or task.forsaken or remark_of(error) in (NOT_STARTED, STOPPING))
+
+
+def is_from_successor(task: Pending, process: str) -> bool:
+    """Return True if a task was meant for a process, and another one has declined it, or even run it."""
+    return process != "" and task.process not in ("", process)
+
+
+def identity_in(request: Pending) -> Identity:
+    """Return who has answered a task or a probe."""
+    return Identity(request.process, request.role_mark)
 
 
 def _is_failure_of_transport(error: BaseException) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import queue
+import weakref
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Future
@@ -15,12 +16,13 @@ from typing import Any
 from roleml.core.actor.senders.declaration import SenderDeclaration
 from roleml.core.actor.senders.job_future import JobFuture
 from roleml.core.actor.senders.job_sender import JobSender, SessionState
-from roleml.core.actor.senders.outlet import Outlet
+from roleml.core.actor.senders.roster import Roster
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, Message, Payloads
+from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
-from roleml.shared.waiting import take
+from roleml.shared.waiting import LOOK_S, poll_s, take_within
 
 #: For each slot of the relationship, `map` has at most this many unfinished jobs.
 UNFINISHED_PER_SLOT = 2
@@ -35,23 +37,32 @@ class WorkerPool(SenderDeclaration[JobSender]):
 
     A job is a call of a task. It waits here until an online member has a free slot, and jobs start in the
     order of their submission. A job runs at least once: if its member is lost, it goes to the head of the
-    queue. An error of the handler is never retried.
+    queue. It also stays at that member, which may only be cut off, and the first answer counts. An error of
+    the handler is never retried.
 
     The queue is in no checkpoint. When the role stops, its unfinished jobs are cancelled.
 
     Args:
         relationship: the relationship whose members run the jobs.
         slots: the number of this pool's jobs that each member has at a time.
-        attempts: the number of lost members after which a job fails. A member's clean stop does not count.
+        attempts: a job fails once this many processes were lost while they had it, and have not returned.
+            A member's clean stop does not count.
+        rest_after: the number of failed jobs in a row after which a member gets none for a growing time,
+            unless all members fail. By default, no member rests.
     """
 
-    def __init__(self, relationship: str, *, slots: int = 1, attempts: int = 3) -> None:
+    def __init__(
+        self, relationship: str, *, slots: int = 1, attempts: int = 3, rest_after: int | None = None
+    ) -> None:
         super().__init__(relationship, _EXAMPLE)
         self._slots = _checked_count("slots", slots)
         self._attempts = _checked_count("attempts", attempts)
+        self.__rest_after = None if rest_after is None else _checked_count("rest_after", rest_after)
 
-    def _make_sender(self, outlet: Outlet, attribute: str) -> JobSender:
-        return JobSender(outlet, attribute, self.relationship, self._slots, self._attempts)
+    def _make_sender(self, roster: Roster, attribute: str) -> JobSender:
+        return JobSender(
+            roster, attribute, slots=self._slots, attempts=self._attempts, rest_after=self.__rest_after
+        )
 
     def submit(
         self,
@@ -69,32 +80,45 @@ class WorkerPool(SenderDeclaration[JobSender]):
 
         Raises:
             CallerError: the content cannot be sent.
-            RuntimeError: the role was not added to an actor.
+            RuntimeError: the role was not added to an actor, or has been stopped. A handler that is still
+                running during the stop may submit jobs.
         """
         return _submit(self._sender, channel_name, message or Message(args or {}, payloads or {}))
 
-    def map(self, channel_name: str, jobs: Iterable[Args | Message]) -> Iterator[Any]:
+    def map(
+        self, channel_name: str, jobs: Iterable[Args | Message], *, timeout: float | None = None
+    ) -> Iterator[Any]:
         """Yield the result of each job, in order. A job is given by its args, or by a `Message`.
 
         This reads `jobs` at most 32 items ahead for each slot of the relationship, so they may be endless.
-        The first error ends the loop. If the loop is left, the remaining jobs are cancelled.
+        No job starts before the loop does. The first error ends the loop. If the loop is left, the remaining
+        jobs are cancelled.
+
+        Raises:
+            concurrent.futures.TimeoutError: in the loop, if the next result is still missing `timeout`
+                seconds after this call.
         """
         if isinstance(jobs, Mapping | Message | str):
             raise TypeError(
                 f"map needs one item for each job, as in [{{'seed': 1}}], not a {type(jobs).__name__}"
             )
-        return self._results(self._sender, to_standardized_name(channel_name), iter(jobs))
+        sender, channel = self._sender, to_standardized_name(channel_name)
+        key = object()
+        results = self._results(sender, _Window(sender, channel, iter(jobs), Deadline(timeout)), key)
+        sender.unread_maps[key] = channel
+        weakref.finalize(results, sender.warn_of_unread_map, key).atexit = False
+        return results
 
-    def _results(self, sender: JobSender, channel: str, jobs: Iterator[Args | Message]) -> Iterator[Any]:
-        window = _Window(sender, channel, jobs)
+    def _results(self, sender: JobSender, window: _Window, key: object) -> Iterator[Any]:
+        sender.unread_maps.pop(key, None)
         try:
             while True:
                 members = sender.outlet.ctx.relationships.optional_members(self.relationship)
                 window.fill(self._slots * max(len(members), 1))
-                if not window.futures:
+                if window.is_exhausted:
                     break
-                if window.futures[0].done():
-                    yield window.futures.popleft().result()
+                if window.has_result:
+                    yield window.pop_result()
                 else:
                     window.await_any_job()
         finally:
@@ -152,16 +176,33 @@ class WorkerSession:
 class _Window:
     """The jobs of one `map` whose results it has not yielded."""
 
-    def __init__(self, sender: JobSender, channel: str, jobs: Iterator[Args | Message]) -> None:
+    def __init__(
+        self, sender: JobSender, channel: str, jobs: Iterator[Args | Message], deadline: Deadline
+    ) -> None:
         self._sender = sender
         self._channel = channel
         self._jobs: Iterator[Args | Message] | None = jobs
+        self._deadline = deadline
+        #: the wait for the oldest job, once it has begun
+        self._wait: Deadline | None = None
         self.futures: deque[JobFuture] = deque()
         #: the error that has ended the input; the results before it come first
         self.error: Exception | None = None
         self._unfinished = 0
         #: has an item for each job that has finished
         self._finished: queue.SimpleQueue[None] = queue.SimpleQueue()
+
+    @property
+    def is_exhausted(self) -> bool:
+        return self._jobs is None and not self.futures
+
+    @property
+    def has_result(self) -> bool:
+        return bool(self.futures) and self.futures[0].done()
+
+    def pop_result(self) -> Any:
+        self._wait = None
+        return self.futures.popleft().result()
 
     def fill(self, slots: int) -> None:
         """Submit further jobs, as far as the limits for this number of slots allow."""
@@ -190,10 +231,23 @@ class _Window:
         future.when_done(lambda _: finished.put(None))
 
     def await_any_job(self) -> None:
+        """Wait until a job has finished. Raises TimeoutError at the deadline, unless the oldest one has."""
         self._sender.require_own_process()
+        if self._wait is None:
+            timeout_s = self._deadline.timeout_s
+            self._wait = Deadline(None if timeout_s is None else timeout_s - self._deadline.waited_s)
         with waiting():
-            take(self._finished)
+            while not self._any_job_ends_within(min(poll_s(LOOK_S), self._wait.next_wait_s())):
+                if self.futures and not self.has_result:
+                    self.futures[0].continue_waiting(self._wait)
+
+    def _any_job_ends_within(self, timeout_s: float) -> bool:
+        try:
+            take_within(self._finished, timeout_s)
+        except queue.Empty:
+            return False
         self._unfinished -= 1
+        return True
 
     def cancel(self) -> None:
         """Cancel the remaining jobs. Their failures no longer matter.
