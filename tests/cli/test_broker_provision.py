@@ -2,11 +2,14 @@ from __future__ import annotations
 
 import json
 import stat
+from argparse import Namespace
 from pathlib import Path
 
 import pytest
 
+from roleml.cli.broker.members import read_members
 from roleml.cli.main import main
+from roleml.cli.surveying import expected_actors
 from roleml.library.secure.identity import read_identity
 from roleml.library.secure.messages import ForgeryError
 
@@ -33,6 +36,23 @@ def test_all_kinds_of_configurations_are_accepted(capsys: pytest.CaptureFixture[
     names = [user["name"] for user in definitions["users"]]
     assert names == [f"fl.{name}" for name in ("server", "client1", "client2", "edge", "lone", "conductor")]
     assert definitions["vhosts"] == [{"name": "fl"}]
+
+
+@pytest.mark.parametrize(
+    ("text", "actors"),
+    [
+        ("profiles: [{name: a, roles: {}}]\nexperiment: {seed: 1}", ["a"]),
+        ("profiles: [{name: a, roles: {}}]\nwait_for_members_s: 60", ["a"]),
+        ("profiles: [{name: a, seed: 1}]\nexperiment: {seed: 1}", ["a"]),
+        ("profiles: [{name: a, roles: {}}, {name: conductor}]\nexperiment: {seed: 1}", ["a", "conductor"]),
+        ("profiles: [{name: a}]\nexperiment: {seed: 1}", ["a", "conductor"]),
+    ],
+)
+def test_provision_and_status_expect_a_conductor_only_if_the_run_has_one(folder, text, actors):
+    file = folder / "app.yaml"
+    file.write_text(text)
+    assert list(read_members([file]).actors) == actors
+    assert expected_actors(Namespace(config=file)) == actors
 
 
 def test_passwords_are_saved_in_a_private_file_and_not_printed(

@@ -130,8 +130,11 @@ def _configs(document: Any, file: Path) -> Iterator[dict[str, Any]]:
 
 def _is_run(document: dict[str, Any]) -> bool:
     """Tell whether this is a run configuration: it lists actors, and has keys that only a Conductor uses."""
+    from roleml.experiments.keys import configures_actors
     from roleml.library.conductor.types import RUN, TEMPLATE
 
+    if configures_actors(document):  # such a list may have `experiment` or `wait_for_members_s` too
+        return False
     more = {*RUN.fields, *TEMPLATE.fields}.difference(PROFILES)
     return not document.keys().isdisjoint(PROFILES) and not document.keys().isdisjoint(more)
 

@@ -19,7 +19,7 @@ from roleml.experiments.checks.consistency import (
 )
 from roleml.experiments.checks.findings import Code, Findings
 from roleml.experiments.configs import CONDUCTOR
-from roleml.experiments.keys import check_section
+from roleml.experiments.keys import check_section, configures_actors
 from roleml.library.conductor.expansion import expand
 from roleml.library.conductor.helpers import detect_templates, match_actors, one_by_one
 from roleml.library.conductor.types import validate_run_spec, validate_run_spec_template
@@ -68,6 +68,8 @@ class RunCheck(Check):
         self._assign_roles(checked, is_expanded)
         self._assign_relationships(is_expanded)
         self.check_consistency()
+        if configures_actors(self.config) and CONDUCTOR not in names:  # a list of actors runs without one
+            del self.actors[CONDUCTOR]
         return self.findings
 
     def _templated_options(self, options: Mapping[str, Any]) -> set[str]:
