@@ -16,9 +16,9 @@ from roleml.messaging.rabbitmq.chunks import LARGEST_BYTES
 from roleml.messaging.rabbitmq.topology import TASKS_EXPIRES_S
 from roleml.monitoring.problems import has_other_version, tasks_without_role, version_of, version_skew
 from roleml.monitoring.routing import routing_findings
-from roleml.monitoring.stored_tasks import awaited_tasks, tasks_in
+from roleml.monitoring.stored_tasks import awaited_tasks, describe_unawaited
 from roleml.monitoring.survey import Survey
-from roleml.shared.units import ago
+from roleml.shared.units import ago, counted
 
 #: The share of a node's file descriptors that may be in use without a warning.
 FULL = 0.8
@@ -158,6 +158,7 @@ def _queues(api: ManagementAPI, vhost: str, survey: Survey) -> Iterator[Finding]
     waiting, unknown, alarms = 0, set[str](), api.alarms()
     connected, missing = connected_actors(api, vhost), tasks_without_role(survey)
     awaited = awaited_tasks(survey.reports)
+    has_unasked_callers = bool(connected) and not survey.reports
     for queue in api.get("queues", vhost):
         name, ready = queue["name"], queue.get("messages_ready")
         match = _DEAD.fullmatch(name) or _QUEUE.fullmatch(name)
@@ -175,13 +176,18 @@ def _queues(api: ManagementAPI, vhost: str, survey: Survey) -> Iterator[Finding]
         if match is None or not ready or queue.get("consumers"):
             continue
         actor, target = match["actor"], f"{match['actor']}/{match['role']}"
-        number = tasks_in(queue, awaited[target], api, vhost) if match["kind"] == "tasks" else ready
-        if number == 0:
-            continue
         waiting += 1
-        backlog = (
-            f"{ready} messages (tasks or cancellations)" if number is None else f"{number} {match['kind']}"
-        )
+        if match["kind"] == "services":
+            backlog = counted(ready, "service call")
+        elif has_unasked_callers:
+            backlog = f"{counted(ready, 'message')} (tasks or cancellations)"
+        else:
+            tasks = min(ready, awaited[target])
+            if tasks < ready:
+                yield Finding("ok", "consumers", describe_unawaited(target, ready - tasks))
+            if not tasks:
+                continue
+            backlog = counted(tasks, "task")
         if missing.get((actor, match["role"])):  # `problems` reports it
             continue
         yield Finding(

@@ -13,11 +13,11 @@ from roleml.messaging.exceptions import InvocationRefusedError, MessagingError, 
 from roleml.messaging.rabbitmq.admin.cleanup import connected_layouts
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.monitoring.logins import IgnoredLoginError, own_users
-from roleml.monitoring.stored_tasks import awaited_tasks, tasks_in
+from roleml.monitoring.stored_tasks import awaited_tasks
 
 _REQUESTS = re.compile(r"q\.(?P<actor>[\w-]+)\.(?P<role>[\w-]+)\.(?P<kind>services|tasks)", re.ASCII)
 _DEAD = re.compile(r"q\.(?P<actor>[\w-]+)\.@(?P<kind>dead)", re.ASCII)
-_COLUMNS = ["name", "messages_ready", "messages_unacknowledged", "message_bytes"]
+_COLUMNS = ["name", "messages_ready", "messages_unacknowledged"]
 #: The shortest interval between two checks of certificates. Each check connects to all nodes.
 CERTIFICATES_S = 300.0
 
@@ -34,6 +34,8 @@ class Backlog:
     tasks: int | None = 0
     #: tasks that were delivered, but are not completed
     running: int | None = 0
+    #: the messages for an absent role that are not among `tasks`, since no running caller awaits them
+    unawaited: int = 0
 
 
 @dataclass
@@ -79,8 +81,8 @@ class Survey:
     certificates: Mapping[str, float] = field(default_factory=dict)
     #: the connected actors that ignore the observer's login
     ignoring: Sequence[str] = ()
-    #: the numbers of stored messages that could not be read, and that no caller awaits, by ``actor/role``
-    unread: Mapping[str, int] = field(default_factory=dict)
+    #: each `Backlog.unawaited` above 0 by ``actor/role``, also of stopped actors, which `actors` omits
+    unawaited: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def reports(self) -> dict[str, Mapping[str, Any]]:
@@ -122,12 +124,8 @@ class Surveyor:
         self._online: set[str] = set()
         self._gone_s: dict[str, float] = {}
         self._has_own_user = has_own_user
-        #: the task queues of the last survey, by actor and role
-        self._task_queues: dict[tuple[str, str], Mapping[str, Any]] = {}
         #: the actors that had service queues in the last survey
         self._lost: set[str] = set()
-        #: the results of `tasks_in` in the last survey, by the numbers that they depend on
-        self._counts: dict[tuple[str, int, int | None, int], int | None] = {}
 
     def connected(self) -> list[str]:
         """Return the connected actors, or the expected ones if the API is missing. Raises like `look`."""
@@ -163,7 +161,7 @@ class Surveyor:
             self._ask(sights, connected, timeout_s)
         else:
             ignoring = self._ask_those_who_listen(sights, connected, timeout_s)
-        unread = {} if failure else self._discount_cancelled(sights)
+        unawaited = {} if short_of else _discount_unawaited(sights)  # during an alarm, no caller was asked
         self._drop_stopped(sights, connected)
         for name in connected.difference(self._expected):
             sight = sights[name]
@@ -174,7 +172,7 @@ class Surveyor:
         if at_s >= self._certificates_due_s:
             self._certificates, self._certificates_due_s = self._read_certificates(), at_s + CERTIFICATES_S
         return Survey(
-            dict(sorted(sights.items())), failure, at_s, short_of, self._certificates, ignoring, unread
+            dict(sorted(sights.items())), failure, at_s, short_of, self._certificates, ignoring, unawaited
         )
 
     def _queues(self, sights: dict[str, Sight]) -> set[str]:
@@ -182,7 +180,7 @@ class Surveyor:
 
         Numbers may be missing: a broker counts new queues late, and without statistics it counts none.
         """
-        self._task_queues, self._lost = {}, set()
+        self._lost = set()
         layouts = connected_layouts(self._api, self._vhost)
         connected = set(layouts) - {self._name}
         for name in connected:
@@ -203,31 +201,9 @@ class Surveyor:
                 setattr(backlog, match["kind"], ready)
                 if match["kind"] == "tasks":
                     backlog.running = queue.get("messages_unacknowledged")
-                    self._task_queues[sight.name, match["role"]] = queue
                 else:
                     self._lost.add(sight.name)
         return {name for name in connected if layouts[name]}
-
-    def _discount_cancelled(self, sights: Mapping[str, Sight]) -> dict[str, int]:
-        """Count only real tasks in the backlogs of absent roles. Return the value for `Survey.unread`."""
-        reports = {name: sight.report for name, sight in sights.items() if sight.report}
-        awaited, unread, counts = awaited_tasks(reports), {}, {}
-        for (actor, role), queue in self._task_queues.items():
-            ready, target = queue.get("messages_ready"), f"{actor}/{role}"
-            is_missing = actor in reports and role not in reports[actor]["roles"]
-            if not ready or not (is_missing or sights[actor].presence == "offline"):
-                continue
-            key = (target, ready, queue.get("message_bytes"), awaited[target])
-            if key in self._counts:
-                tasks = counts[key] = self._counts[key]
-            else:
-                tasks = counts[key] = tasks_in(queue, awaited[target], self._api, self._vhost)
-            if tasks is None:
-                tasks = awaited[target]
-                unread[target] = ready - tasks
-            sights[actor].backlogs[role].tasks = tasks
-        self._counts = counts
-        return unread
 
     def _drop_stopped(self, sights: dict[str, Sight], connected: set[str]) -> None:
         """Remove the actors that were stopped, unless they are expected, have tasks, or were seen online.
@@ -289,6 +265,23 @@ class Surveyor:
         self._online |= there
         for name in sights.keys() & self._gone_s:
             sights[name].gone_s = now - self._gone_s[name]
+
+
+def _discount_unawaited(sights: Mapping[str, Sight]) -> dict[str, int]:
+    """Count only awaited tasks in the backlogs of absent roles. Return the value for `Survey.unawaited`."""
+    reports = {name: sight.report for name, sight in sights.items() if sight.report}
+    awaited = awaited_tasks(reports)
+    unawaited = {}
+    for actor, sight in sights.items():
+        for role, backlog in sight.backlogs.items():
+            target, messages = f"{actor}/{role}", backlog.tasks or 0
+            if messages <= awaited[target]:
+                continue
+            is_missing = actor in reports and role not in reports[actor]["roles"]
+            if is_missing or sight.presence == "offline":
+                backlog.tasks = awaited[target]
+                backlog.unawaited = unawaited[target] = messages - awaited[target]
+    return unawaited
 
 
 def _removed_actors(sights: Mapping[str, Sight]) -> set[str]:

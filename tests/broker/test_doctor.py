@@ -169,9 +169,7 @@ def test_fault_7_tasks_without_a_consumer(doctor: Doctor, managed: Node, managed
         assert "actor gone is not connected, but 1 of its event exchanges remain" in text_of(
             found, "leftovers"
         )
-        assert "gone/trainer has a backlog of 1 tasks, but no consumer start actor gone" in text_of(
-            found, "consumers"
-        )
+        assert "no running actor waits for 1 message to gone/trainer" in text_of(found, "consumers")
         assert "1 tasks of actor gone are dead-lettered" in text_of(found, "tasks")
     assert main(["doctor", "--broker", managed.url(vhost=managed_vhost), "--strict"]) == 1
 

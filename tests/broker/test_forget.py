@@ -12,6 +12,7 @@ import roleml.essentials as rml
 from roleml.cli.main import main
 from roleml.messaging.envelope import Kind
 from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from tests.actors import DEADLINE_S, Actors, wait_until
 from tests.broker.client import channel_to
 from tests.broker.console import ConsoleError
@@ -116,10 +117,24 @@ def test_tasks_are_deleted_only_with_force(
         # The statistics of the management API do not have these messages yet.
         code, text = forget("gone")
     assert code == 1
-    assert f"gone: kept, as it has tasks: 1 in {aside}, 1 in {waiting}; delete them with --force" in text
+    assert text.startswith("gone: kept, as it has tasks: 1 in q.gone.")
+    assert text.endswith("; delete them with --force\n")
     assert len(left(managed_node, managed_vhost, "gone")) == 2
     assert forget("gone", "--force") == (0, "gone: deleted 2 queues and 0 exchanges\n")
     assert left(managed_node, managed_vhost, "gone") == []
+
+
+def test_a_dry_run_sees_a_task_that_the_statistics_do_not_have_yet(
+    managed_node: Node, managed_vhost: str, forget: Forget
+) -> None:
+    waiting = topology.request_queue("gone", "trainer", Kind.TASK)
+    with channel_to(managed_node.url(vhost=managed_vhost)) as channel:
+        channel.queue_declare(waiting, durable=True)
+        channel.confirm_delivery()
+        channel.basic_publish("", waiting, b"x")
+    code, text = forget("gone", "--dry-run")
+    assert code == 1
+    assert f"kept, as it has tasks: 1 in {waiting}" in text
 
 
 def test_a_task_that_arrives_meanwhile_is_kept(
@@ -129,6 +144,7 @@ def test_a_task_that_arrives_meanwhile_is_kept(
     with channel_to(managed_node.url(vhost=managed_vhost)) as channel:
         channel.queue_declare(waiting, durable=True)
         channel.basic_publish("", waiting, b"x")
+        monkeypatch.setattr(ManagementAPI, "queue_lengths", lambda *_: {})
         monkeypatch.setattr("roleml.messaging.rabbitmq.admin.cleanup.count_messages", lambda *_: {})
         code, text = forget("gone")
         assert code == 1

@@ -1,4 +1,4 @@
-"""The monitoring commands raise no false alarm for cancelled tasks, or for a login that actors ignore."""
+"""The monitoring commands leave queues alone, and raise no false alarm for cancelled tasks or a login."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.cli.main import main
+from roleml.core.actor.reports import MOST_WAITING
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.admin.permissions import Provision
 from roleml.messaging.rabbitmq.chunks import LARGEST_BYTES
 from tests.actors import DEADLINE_S, Actors, Probe, at, wait_until
+from tests.broker.client import channel_to
 from tests.broker.fixtures import vhost_on
 from tests.broker.node import Node
 
@@ -107,8 +109,13 @@ def test_a_cancelled_task_is_no_backlog_even_after_its_caller_has_left(
     send(app.stop_worker(), 1).cancel()
     app.wait_for_messages(2)
     app.boss.stop()
-    assert command("status", "--strict", *app.as_administrator()) == (0, "0 of 0 actors online")
-    assert "backlog of" not in command("doctor", *app.as_administrator())[1]
+    note = "no running actor waits for 2 messages to pod/worker"
+    code, text = command("status", "--strict", *app.as_administrator())
+    assert code == 0
+    assert text.startswith(f"0 of 0 actors online {note}")
+    _, text = command("doctor", *app.as_administrator())
+    assert f"ok consumers: {note}" in text
+    assert "backlog of" not in text
 
     app.actors.start("pod")  # it returns without the role
     code, text = command("status", "--strict", *app.as_administrator())
@@ -137,7 +144,56 @@ def test_only_tasks_that_will_run_are_counted_and_counting_does_not_disturb_them
     assert sorted(worker.done) == [1, 3, 4]
 
 
-def test_an_observer_that_may_not_read_queues_counts_the_tasks_that_callers_await(
+def test_more_tasks_are_counted_than_a_report_lists(app: Application, command: Command) -> None:
+    probe = app.stop_worker()
+    app.actors.start("other", {"worker": Worker()}).stop()
+    for number in range(MOST_WAITING):
+        probe.call_task(at("other/worker"), "work", {"number": number})
+    send(probe, 1)
+    app.wait_for_messages(1)
+    assert "! 1 task is waiting for pod" in command("status", *app.as_administrator())[1]
+
+
+def look_with_each_command(app: Application, command: Command) -> None:
+    login = app.as_administrator()
+    assert command("status", *login)[0] == 0
+    assert command("top", "-n", "1", *login)[0] == 0
+    assert command("doctor", "--actor", "pod", *login)[0] == 0
+    command("broker", "forget", "pod", "--dry-run", *login)
+
+
+def test_looking_marks_no_task_as_redelivered_which_would_count_as_a_crash(
+    app: Application, command: Command
+) -> None:
+    send(app.stop_worker(), 1)
+    app.wait_for_messages(1)
+    app.boss.stop()
+    look_with_each_command(app, command)
+    assert command("broker", "forget", "pod", *app.as_administrator())[0] == 1
+    with channel_to(app.administrator) as channel:
+        delivery, _, _ = channel.basic_get(QUEUE)
+    assert not delivery.redelivered
+
+
+@pytest.mark.long
+def test_the_queues_of_an_absent_actor_expire_although_they_are_watched(
+    app: Application, command: Command
+) -> None:
+    send(app.stop_worker(), 1)
+    app.wait_for_messages(1)
+    app.boss.stop()
+    assert {QUEUE, "q.pod.@inbox"} <= app.api.queue_lengths(app.vhost).keys()
+    policy = {"vhost": app.vhost, "name": "short", "pattern": r"^q\.pod\.", "definition": {"expires": 8000}}
+    app.api.import_definitions({"policies": [policy]})
+
+    def have_expired() -> bool:
+        look_with_each_command(app, command)
+        return app.api.queue_lengths(app.vhost).keys().isdisjoint({QUEUE, "q.pod.@inbox"})
+
+    wait_until(have_expired, 60)
+
+
+def test_an_observer_with_its_own_user_counts_the_tasks_that_callers_await(
     app: Application, command: Command
 ) -> None:
     app.provision()

@@ -19,6 +19,9 @@ class Broker:
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
         self._capsys = capsys
         self.tasks: dict[str, int] = {}
+        #: the tasks that the management API has counted
+        self.lengths: dict[str, int] = {}
+        self.asked_queues: list[str] = []
         self.deleted: dict[str, list[str]] = {}
         self.pages = {
             "queues": [{"name": TASKS}, {"name": INBOX}, {"name": "q.b.@inbox"}, {"name": "foreign"}],
@@ -28,6 +31,13 @@ class Broker:
 
     def get(self, page: str, *_: str, columns: object = ()) -> Any:
         return self.pages[page]
+
+    def queue_lengths(self, vhost: str) -> dict[str, int]:
+        return self.lengths
+
+    def count_messages(self, url: object, queues: list[str]) -> dict[str, int]:
+        self.asked_queues += queues
+        return self.tasks
 
     def delete(self, *path: str, **conditions: str) -> None:
         self.deleted[path[-1]] = sorted(conditions)
@@ -41,7 +51,7 @@ class Broker:
 def broker(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Broker:
     broker, admin = Broker(capsys), "roleml.messaging.rabbitmq.admin"
     monkeypatch.setattr(f"{admin}.management.ManagementAPI.beside", lambda *_: broker)
-    monkeypatch.setattr(f"{admin}.cleanup.count_messages", lambda *_: broker.tasks)
+    monkeypatch.setattr(f"{admin}.cleanup.count_messages", broker.count_messages)
     return broker
 
 
@@ -68,6 +78,17 @@ def test_tasks_are_deleted_only_with_force(broker: Broker) -> None:
     assert broker.deleted == {}
     assert broker.forget("a", "--force")[0] == 0
     assert broker.deleted[TASKS] == ["if-unused"]
+
+
+def test_a_queue_is_asked_and_so_kept_alive_only_just_before_its_deletion(broker: Broker) -> None:
+    broker.lengths = {TASKS: 3, "q.b.trainer.tasks": 1}
+    kept = (1, [f"a: kept, as it has tasks: 3 in {TASKS}; delete them with --force"])
+    assert broker.forget("a") == broker.forget("a", "--dry-run") == kept
+    broker.lengths[TASKS] = 0
+    assert broker.forget("a", "--dry-run")[0] == 0
+    assert broker.asked_queues == []
+    assert broker.forget("a")[0] == 0
+    assert broker.asked_queues == [TASKS]
 
 
 def test_a_dry_run_deletes_nothing(broker: Broker) -> None:

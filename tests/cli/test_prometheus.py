@@ -90,6 +90,11 @@ def test_the_metrics_of_actors_match_their_reports() -> None:
     assert value(found, "roleml_link_bytes_total", actor="caller", target="server") > 0
 
 
+def test_messages_that_nobody_awaits_are_exported_even_for_an_actor_that_is_not_listed() -> None:
+    found = exposed(Survey({}, None, 0.0, unawaited={"pod/worker": 4}))
+    assert value(found, "roleml_queue_unawaited", actor="pod", role="worker") == 4
+
+
 def test_each_number_of_a_report_has_its_metric() -> None:
     actors = Actors()
     try:

@@ -37,6 +37,11 @@ def found(subjects: str, survey: Survey | None = None, **pages: Any) -> list[str
     return [f"{each.level}: {each.text} -> {each.remedy}" for each in every if each.subject in subjects]
 
 
+def survey_with_caller(awaited: int) -> Survey:
+    report = OURS | {"roles": {}, "awaited_tasks": {"a/trainer": awaited}, "host": "here", "pid": 1}
+    return Survey({"caller": Sight("caller", "online", report)}, None, 0.0)
+
+
 @pytest.mark.parametrize(
     ("change", "text"),
     [
@@ -98,8 +103,21 @@ def test_only_the_policy_with_the_highest_priority_counts(priority: int, warning
     ],
 )
 def test_a_backlog_without_a_consumer_has_the_remedy_for_its_cause(pages: Any, remedy: str) -> None:
-    (finding,) = found("consumers", queues=[WAITING], **pages)
+    (finding,) = found("consumers", survey_with_caller(awaited=2), queues=[WAITING], **pages)
     assert finding.startswith(f"warning: a/trainer has a backlog of 2 tasks, but no consumer -> {remedy}")
+
+
+def test_messages_that_no_caller_awaits_are_only_mentioned() -> None:
+    note, warning = found("consumers", survey_with_caller(awaited=1), queues=[WAITING])
+    assert note.startswith("ok: no running actor waits for 1 message to a/trainer")
+    assert warning.startswith("warning: a/trainer has a backlog of 1 task,")
+    (note,) = found("consumers", queues=[WAITING])
+    assert note.startswith("ok: no running actor waits for 2 messages to a/trainer")
+
+
+def test_all_messages_are_a_backlog_if_the_callers_could_not_be_asked() -> None:
+    (finding,) = found("consumers", queues=[WAITING], bindings=CONNECTED)
+    assert finding.startswith("warning: a/trainer has a backlog of 2 messages (tasks or cancellations)")
 
 
 @pytest.mark.parametrize("change", [{"consumers": 1}, {"messages_ready": 0}, {"name": "foreign"}])
@@ -110,7 +128,7 @@ def test_other_queues_are_no_backlog(change: dict[str, Any]) -> None:
 
 
 def test_the_backlog_of_a_missing_role_is_left_to_the_survey() -> None:
-    report = OURS | {"roles": {}, "waiting_for": [], "host": "here", "pid": 1}
+    report = OURS | {"roles": {}, "awaited_tasks": {"a/trainer": 2}, "host": "here", "pid": 1}
     survey = Survey({"a": Sight("a", "online", report, {"trainer": Backlog(tasks=2)})}, None, 0.0)
     assert found("consumers", survey, queues=[WAITING], bindings=CONNECTED) == []
 

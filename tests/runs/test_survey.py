@@ -87,16 +87,49 @@ def test_nobody_is_asked_while_the_broker_accepts_no_messages(world: World) -> N
 def test_queues_are_backlogs_of_their_roles(world: World) -> None:
     world.queues = [queue("q.a.x.tasks", 1, 2), queue("q.a.x.services", 3, 9), queue("q.a.y.tasks", 4)]
     world.queues += [queue("q.a.@dead", 6), queue("q.me.x.tasks", 1), queue("other", 1)]
-    (sight,) = world.surveyor().look(1).actors.values()
+    world.answers = {"caller": {"awaited_tasks": {"a/x": 1, "a/y": 4}}}
+    sight, _ = world.surveyor().look(1).actors.values()
     assert sight == Sight("a", "offline", None, {"x": Backlog(3, 1, 2), "y": Backlog(0, 4, 0)}, 6)
     assert (sight.tasks_waiting, sight.is_uncounted) == (5, False)
+
+
+def pending(kind: str, target: str) -> dict[str, str]:
+    return {"kind": kind, "target": target}
+
+
+@pytest.mark.parametrize(
+    ("reports", "tasks"),
+    [
+        ([], 0),
+        ([{"awaited_tasks": {"a/x": 1, "a/y": 1}}, {"awaited_tasks": {"a/x": 2}}], 3),
+        ([{"awaited_tasks": {"a/x": 9}}], 5),
+        ([{"waiting_for": [pending("task", "a/x.train"), pending("service", "a/x.ask")]}], 1),
+    ],
+    ids=["no caller", "two callers", "the broker counts late", "a caller of 1.4.0"],
+)
+def test_an_absent_role_has_the_tasks_that_callers_await_and_the_rest_is_noted(world, reports, tasks):
+    world.queues = [queue("q.a.x.tasks", 5)]
+    world.answers = {f"caller{number}": report for number, report in enumerate(reports)}
+    found = world.surveyor("a").look(1)
+    assert found.actors["a"].backlogs == {"x": Backlog(tasks=tasks, unawaited=5 - tasks)}
+    assert found.unawaited == ({"a/x": 5 - tasks} if tasks < 5 else {})
+
+
+def test_all_messages_count_for_a_hosted_role_and_during_an_alarm(world: World) -> None:
+    world.queues = [queue("q.a.hosted.tasks", 5), queue("q.a.missing.tasks", 2), queue("q.b.x.tasks", 1)]
+    world.answers = {"a": {"roles": {"hosted": {}}}}
+    found = world.surveyor().look(1)
+    assert (found.actors["a"].tasks_waiting, found.unawaited) == (5, {"a/missing": 2, "b/x": 1})
+    world.short_of = ["disk"]
+    found = world.surveyor().look(1)
+    assert ([sight.tasks_waiting for sight in found.actors.values()], found.unawaited) == ([7, 1], {})
 
 
 @pytest.mark.parametrize(
     ("name", "ready", "listed"),
     [
         ("x.tasks", 0, False),
-        ("x.tasks", 1, True),
+        ("x.tasks", 1, False),
         ("x.tasks", None, True),
         ("x.services", 0, True),
         ("@dead", 0, False),
@@ -132,7 +165,8 @@ def test_an_actor_is_gone_since_it_was_last_missed_first(world: World) -> None:
         ({"removed": ["a"]}, [], 0, False),
         ({"removed": ["other"]}, [], 0, True),
         ({"removed": ["a"]}, ["a"], 0, True),
-        ({"removed": ["a"]}, [], 1, True),
+        ({"removed": ["a"], "awaited_tasks": {"a/x": 1}}, [], 1, True),
+        ({"removed": ["a"]}, [], 1, False),
         ({"removed": ["a"], "relationships": {"peer": ["a/x"]}}, [], 0, True),
     ],
 )

@@ -11,6 +11,7 @@ from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.messaging.rabbitmq.admin.cleanup import Leftovers
+    from roleml.messaging.rabbitmq.admin.management import ManagementAPI
     from roleml.messaging.rabbitmq.url import BrokerURL
 
 
@@ -56,7 +57,7 @@ def run(arguments: argparse.Namespace) -> int:
     alone = False
     for name in dict.fromkeys(arguments.actors):
         of_actor = found.get(name, Leftovers(name))
-        reason = _why_not(of_actor, broker, force=arguments.force)
+        reason = _why_not(of_actor, api, broker, force=arguments.force, dry_run=arguments.dry_run)
         if not reason and not arguments.dry_run:
             try:
                 of_actor.delete(api, broker.vhost, tasks=arguments.force)
@@ -67,7 +68,9 @@ def run(arguments: argparse.Namespace) -> int:
     return int(alone)
 
 
-def _why_not(of_actor: Leftovers, broker: BrokerURL, *, force: bool) -> str:
+def _why_not(
+    of_actor: Leftovers, api: ManagementAPI, broker: BrokerURL, *, force: bool, dry_run: bool
+) -> str:
     from roleml.messaging.exceptions import MsgConnectionError
     from roleml.messaging.rabbitmq.admin.cleanup import count_messages
 
@@ -76,7 +79,10 @@ def _why_not(of_actor: Leftovers, broker: BrokerURL, *, force: bool) -> str:
     if force or not of_actor.task_queues:
         return ""
     try:
-        tasks = count_messages(broker, of_actor.task_queues)
+        lengths = api.queue_lengths(broker.vhost)
+        tasks = {name: lengths[name] for name in of_actor.task_queues if lengths.get(name)}
+        if not tasks and not dry_run:
+            tasks = count_messages(broker, of_actor.task_queues)
     except MsgConnectionError as error:
         return f"kept, as it may have tasks, which cannot be counted: {error}. Delete them with --force"
     if not tasks:

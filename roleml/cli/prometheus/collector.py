@@ -126,7 +126,14 @@ def _of_the_broker(survey: Survey) -> Iterator[Metric]:
     if survey.without_queues is None:
         for resource in sorted({"disk", "memory", *survey.short_of}):
             alarm.add_metric([resource], resource in survey.short_of)
-    yield from (online, waiting, running, aside, earlier_name, alarm)
+    unawaited = GaugeMetricFamily(
+        "roleml_queue_unawaited",
+        "Messages for an absent role that no running caller awaits, such as cancelled tasks.",
+        labels=["actor", "role"],
+    )
+    for target, number in survey.unawaited.items():
+        unawaited.add_metric(target.split("/"), number)
+    yield from (online, waiting, unawaited, running, aside, earlier_name, alarm)
 
 
 def _of_actors(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:

@@ -10,6 +10,7 @@ from roleml.core.actor.missed_events import describe_missed
 from roleml.core.actor.reports import transfers_in
 from roleml.messaging.progress import transfer_to_show
 from roleml.monitoring.problems import notable_waits, problems
+from roleml.monitoring.stored_tasks import describe_unawaited
 from roleml.monitoring.survey import Backlog, Sight, Survey
 from roleml.shared.printable import printable
 from roleml.shared.units import ago, counted, size
@@ -81,10 +82,7 @@ def remarks(survey: Survey, width: int = 0) -> list[str]:
     told += [f"  {line}" for sight in sights for line in _progress(sight)]
     told += [f"! {trouble}" for sight in sights for trouble in _troubles(sight, survey)]
     told += [f"  {delay}" for sight in sights for delay in _delays(sight, survey)]
-    told += [
-        f"  no running actor waits for {counted(number, 'message')} to {target}, such as cancelled tasks"
-        for target, number in survey.unread.items()
-    ]
+    told += [f"  {describe_unawaited(target, number)}" for target, number in survey.unawaited.items()]
     told = list(map(printable, told))
     if not width:
         return told

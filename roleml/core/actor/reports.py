@@ -80,6 +80,9 @@ class Reports:
         unless_empty = {
             "passes": [each._asdict() for each in passes],
             "events_waiting": dict(Counter(job.role for job in self.dispatch.backlog())),
+            "awaited_tasks": dict(
+                Counter("/".join(each.target) for each in waiting if each.kind is Kind.TASK)
+            ),
             "missed_events": self.events.losses.counts(),
             "unaccepted_subscriptions": [
                 {**_describe_subscription(each), "is_refused": each.is_refused}
@@ -329,6 +332,7 @@ _OPTIONAL = {
     "certificate_ends_at": _or_none(_number),
     "running": _mapping(_mapping(_number)),
     "events_waiting": _mapping(_number),
+    "awaited_tasks": _mapping(_number),
     "missed_events": _list(_record(role=_text, source=_text, channel=_text, number=_number, exact=_number)),
     "unaccepted_subscriptions": _list(_record(role=_text, source=_text, channel=_text, is_refused=_number)),
     "missing_members": _list(_text),

@@ -120,7 +120,8 @@ Roles = Mapping[str, Iterable[str]]
 def count_messages(url: BrokerURL, queues: Iterable[str]) -> dict[str, int]:
     """Return the number of waiting messages in each queue that has some.
 
-    The queues themselves are asked, since the numbers of the management API may be missing or late.
+    The queues themselves are asked, since the numbers of the management API may be missing or late. That
+    keeps the queues from expiring, so call this only if you are about to delete them.
 
     Raises:
         MsgConnectionError: a number is unknown, because the broker cannot be reached, or refuses.

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
+import pika
 import pika.exceptions
 
 from roleml.messaging.exceptions import MsgConnectionError
@@ -233,18 +234,15 @@ class _Examination:
 
     def _name(self, actor: str) -> Finding:
         consumers: list[int] = []
-        inbox, lock = topology.inbox_queue(actor), topology.name_exchange(actor)
         if self._url.on_cluster:  # a replicated queue counts no consumers if it is slow
+            lock = topology.name_exchange(actor)
             refused = self._try(lambda channel: channel.exchange_declare(lock, passive=True))
             consumers.append(refused is None)
         else:
-            refused = self._try(
-                lambda channel: consumers.append(
-                    channel.queue_declare(inbox, passive=True).method.consumer_count
-                )
-            )
+            refused = self._try(lambda channel: consumers.append(_inbox_consumers(channel, actor)))
         if refused is not None and refused.reply_code != NOT_FOUND:
-            return self._permission(refused, f"use the queue {inbox}", "configure")
+            needed = "configure" if self._url.on_cluster else "write"
+            return self._permission(refused, f"check whether {actor!r} is connected", needed)
         if any(consumers):
             return Finding(
                 "error",
@@ -253,3 +251,17 @@ class _Examination:
                 "stop it, or choose another name; after a crash, the name is free within half a minute",
             )
         return Finding("ok", "name", f"no actor named {actor!r} is connected")
+
+
+def _inbox_consumers(channel: SyncChannel, actor: str) -> int:
+    """Return the number of consumers of an actor's inbox.
+
+    Asking a queue keeps it from expiring, so the inbox is left alone if the broker returns a ping.
+    """
+    channel.confirm_delivery()
+    ping = pika.BasicProperties(headers={"kind": "ping"})
+    try:
+        channel.basic_publish(topology.CALL, topology.process_key(actor), b"", ping, mandatory=True)
+    except pika.exceptions.UnroutableError:
+        return 0
+    return int(channel.queue_declare(topology.inbox_queue(actor), passive=True).method.consumer_count)

@@ -171,12 +171,15 @@ class ManagementAPI:
         """Send data to a path. Raises the errors of `get`."""
         self._ask("POST", path, json.dumps(body).encode())
 
-    def peek_headers(self, vhost: str, queue: str, most: int) -> list[Mapping[str, Any]]:
-        """Return the headers of a queue's first messages, which are requeued. Raises the errors of `get`."""
-        request = {"count": most, "ackmode": "ack_requeue_true", "encoding": "base64", "truncate": 0}
-        reply = self._ask("POST", ("queues", vhost, queue, "get"), json.dumps(request).encode())
-        # RabbitMQ 3 has an empty list in place of an empty object.
-        return [(each["properties"] or {}).get("headers") or {} for each in self._decode(reply)]
+    def queue_lengths(self, vhost: str) -> dict[str, int]:
+        """Return the number of waiting messages in each queue. Raises the errors of `get`.
+
+        Unlike the statistics, these numbers are current, except for replicated queues. Unlike a passive
+        declaration, the request does not keep a queue from expiring.
+        """
+        query = {"disable_stats": "true", "enable_queue_totals": "true", "columns": "name,messages_ready"}
+        queues = self._decode(self._ask("GET", ("queues", vhost), None, query))
+        return {queue["name"]: queue["messages_ready"] for queue in queues if "messages_ready" in queue}
 
     def import_definitions(self, definitions: Mapping[str, Any]) -> None:
         """Add or replace users, vhosts and the like. Raises the errors of `get`.
