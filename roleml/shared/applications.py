@@ -30,16 +30,21 @@ from roleml.shared.module_files import (
     same_file,
 )
 from roleml.shared.reimporting import (
-    ReusedModules,
     changed_files,
     delete_bytecode,
+    imported_by_program,
+    mark_outdated,
     note_import,
+    outdated_imports,
     watch_imports,
 )
+from roleml.shared.units import some_of
 from roleml.shared.waiting import LOOK_S
 
 logger = logging.getLogger("roleml.imports")
 
+#: The maximum number of files or modules that a warning names.
+MOST_NAMES = 5
 #: modules that are never replaced
 _ALWAYS = {"__main__", "__mp_main__", "roleml"}
 #: Notified when an application is no longer in use. Its lock guards all that follows, and Python's table.
@@ -65,7 +70,8 @@ def importing_from(folders: Iterable[str | os.PathLike[str]]) -> Iterator[None]:
 
     They take precedence over modules of the same names in other folders, even if those are imported already.
     Only modules of Python and of installed packages hide them, and a warning says so. If a file has changed
-    since it was imported, all modules in the folders are imported again: see `ReusedModules`.
+    since it was imported, all modules in the folders are imported again. That leaves the earlier module
+    objects alone, and logs a warning if the program itself has imported any of them.
 
     Afterwards, Python's path and the modules of others are as before. The modules in the folders can still be
     imported by name, unless another module has that name.
@@ -93,12 +99,13 @@ def importing_from(folders: Iterable[str | os.PathLike[str]]) -> Iterator[None]:
 def _begin(application: _Application) -> None:
     """Begin to use an application, as soon as no other one has modules of the same names."""
     told = False
+    warning = None
     while True:
         with _ended:
             other = application.rival()
             if other is None:
-                application.begin()
-                return
+                warning = application.begin()
+                break
             if told:
                 _ended.wait(LOOK_S)
                 continue
@@ -108,6 +115,8 @@ def _begin(application: _Application) -> None:
             raise RuntimeError(f"{both}, which is in use: rename them, or use another process")
         logger.warning("%s, which is in use: waiting for its end", both)
         told = True
+    if warning:
+        logger.warning("%s", warning)
 
 
 def folders_in_use() -> list[str]:
@@ -146,7 +155,6 @@ class _Application:
         #: modules of others: those with the same names, and those that earlier applications have left
         self._set_aside: dict[str, ModuleType] = {}
         self._left: dict[str, ModuleType] = {}
-        self._outdated = ReusedModules()
 
     def rival(self) -> _Application | None:
         """Return an application that is in use, and has other modules with the same names."""
@@ -159,21 +167,15 @@ class _Application:
                 return other
         return None
 
-    def begin(self) -> None:
+    def begin(self) -> str | None:
+        """Put the modules into Python's table. Return the warning of `_drop_outdated`, if there is one."""
         self._users += 1
         if self._users > 1:
-            return
+            return None
         _index_new_modules()
         folders = _folders()
         self._modules |= _modules_in(self.homes, folders)
-        for name in self._outdated.withdraw_unused():
-            self._modules.pop(name, None)
-        if changed := changed_files(self._modules):
-            for file in changed:
-                delete_bytecode(file)
-            self._outdated.add(self._modules)
-            _take(self._modules)
-            self._modules = {}
+        warning = self._drop_outdated()
         elsewhere = {home for each in _known.values() if each not in _in_use for home in each.homes}
         elsewhere -= {*self.homes, *map(os.path.realpath, sys.path)}
         foreign = (top for top, folder in folders.items() if folder in elsewhere)
@@ -185,6 +187,49 @@ class _Application:
         sys.meta_path.insert(0, self)
         _in_use.append(self)
         _told.clear()
+        return warning
+
+    def _drop_outdated(self) -> str | None:
+        """Drop the modules that must be imported again. Return a warning if the program has imported any."""
+        if files := changed_files(self._modules):
+            for file in files:
+                delete_bytecode(file)
+            cause = f"an edit of {some_of(files, MOST_NAMES)}"
+            of_program = self._drop(list(self._modules))
+        else:
+            files, of_program = self._drop_importers_of_outdated()
+            cause = f"two different imports of {some_of(files, MOST_NAMES)}"
+        if not of_program:
+            return None
+        return (
+            f"because of {cause}, RoleML imports {some_of(of_program, MOST_NAMES)} again, without any values "
+            "that your program has set there. Your program keeps the earlier import until it calls "
+            "importlib.reload"
+        )
+
+    def _drop_importers_of_outdated(self) -> tuple[list[str], list[str]]:
+        """Drop the modules that use an outdated one, as a run's modules do after the user's reload of that.
+
+        Return the files of the outdated modules, and the dropped modules that the program has imported.
+        """
+        files: list[str] = []
+        of_program: list[str] = []
+        while True:
+            used = {name: outdated_imports(module) for name, module in self._modules.items()}
+            importers = [name for name in used if used[name]]
+            if not importers:
+                return files, of_program
+            files = files or sorted(set().union(*used.values()))
+            of_program += self._drop(importers)
+
+    def _drop(self, names: Iterable[str]) -> list[str]:
+        """Mark modules as outdated, with their whole packages. Return those that the program has imported."""
+        tops = set(map(_top, names))
+        dropped = {name: self._modules.pop(name) for name in sorted(self._modules) if _top(name) in tops}
+        of_program = imported_by_program(dropped)
+        _take(dropped)
+        mark_outdated(dropped.values())
+        return of_program
 
     def end(self) -> None:
         self._users -= 1
@@ -194,12 +239,12 @@ class _Application:
         sys.meta_path.remove(self)
         for folder in set(self._added).difference(*(other.folders for other in _in_use)):
             sys.path.remove(folder)
-        self._outdated.restore_unused()
         _index_new_modules()
         self._modules = _modules_in(self.homes, _folders())
         _take(name for name, it in self._modules.items() if name in self._set_aside or is_hidden(name, it))
         _put(self._set_aside)
         _put(self._left)
+        self._set_aside, self._left = {}, {}
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
@@ -212,9 +257,7 @@ class _Application:
             return None
         if spec.submodule_search_locations is not None:  # Python would search its whole path for other parts
             spec.submodule_search_locations = list(spec.submodule_search_locations)
-        note_import(spec)
-        if target is None:
-            self._outdated.reuse_for(spec)
+        note_import(spec, by_run=True)
         if self.hidden and spec.origin is not None and spec.origin.endswith(".py"):
             for imported in imports_of(spec.origin):
                 warn_if_hiding(imported, spec.origin)

@@ -2,22 +2,26 @@
 
 A notebook may import a module itself, long before a run. So the versions are noted for every import of the
 process. Python does not keep them.
+
+A later version is always imported into a new module object. The earlier object is then outdated: it stays as
+it is for whoever holds it, such as a trained model, until the user reloads it.
 """
 
 from __future__ import annotations
 
+import importlib
 import os
 import struct
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import cache_from_source
 from pathlib import Path
-from types import ModuleType
-from weakref import WeakValueDictionary
+from types import FunctionType, ModuleType
+from typing import Any
+from weakref import WeakSet
 
-from roleml.shared.module_data import holds_data
 from roleml.shared.module_files import is_installed
 
 #: by the name and the file of a module: the file's time and size at the last import
@@ -26,6 +30,11 @@ _versions: dict[tuple[str, str], object] = {}
 _EARLIER = "earlier"
 #: The attribute of a module's spec with its version. Two applications may hold two imports of one file.
 _VERSION = "roleml_file_version"
+#: The attribute of a module's spec that is true if a run has imported it, and not the user's program.
+_BY_RUN = "roleml_imported_by_run"
+_RELOAD = importlib.reload.__code__
+#: the outdated modules that somebody still holds
+_outdated = WeakSet[ModuleType]()
 
 
 def watch_imports() -> None:
@@ -38,7 +47,7 @@ def watch_imports() -> None:
     sys.meta_path.insert(position, _ImportWatcher())
 
 
-def note_import(spec: ModuleSpec) -> None:
+def note_import(spec: ModuleSpec, *, by_run: bool = False) -> None:
     """Note that a module is about to be imported."""
     if spec.origin is None:
         return
@@ -46,6 +55,7 @@ def note_import(spec: ModuleSpec) -> None:
     if _versions.get((spec.name, spec.origin), version) != version:
         delete_bytecode(spec.origin)
     _versions[spec.name, spec.origin] = vars(spec)[_VERSION] = version
+    vars(spec)[_BY_RUN] = by_run
 
 
 def changed_files(modules: Mapping[str, ModuleType]) -> list[str]:
@@ -67,6 +77,73 @@ def delete_bytecode(file: str) -> None:
         Path(cache_from_source(file)).unlink()
 
 
+def outdated_imports(module: ModuleType) -> list[str]:
+    """Return the files of the outdated modules that are among a module's variables."""
+    files = {id(each): _file_of(each) for each in _outdated}
+    if not files:
+        return []
+    return [file for value in list(_namespace(module).values()) if (file := files.get(id(value)))]
+
+
+def imported_by_program(modules: Mapping[str, ModuleType]) -> list[str]:
+    """Return the names of those modules that the user's program has imported, unless they are outdated.
+
+    Importing a module that a run has loaded before leaves no trace, except in the program's variables.
+    """
+    variables = list(_namespace(sys.modules.get("__main__")).values())
+    homes = {each.__module__ for each in variables if issubclass(type(each), type | FunctionType)}
+    names = []
+    for name, module in modules.items():
+        spec = _namespace(module).get("__spec__")
+        is_used = name in homes or any(each is module for each in variables)
+        if type(spec) is ModuleSpec and (is_used or not vars(spec).get(_BY_RUN)):
+            names.append(name)
+    return names
+
+
+def mark_outdated(modules: Iterable[object]) -> None:
+    """Record that modules have left Python's table. `importlib.reload` still accepts them."""
+    for module in modules:
+        spec = _namespace(module).get("__spec__")
+        if isinstance(module, ModuleType) and type(spec) is ModuleSpec:
+            spec.__class__ = _OutdatedSpec
+            _outdated.add(module)
+
+
+class _OutdatedSpec(ModuleSpec):
+    """The spec of an outdated module. It returns that module to Python's table when a reload begins.
+
+    `importlib.reload` reads the name, and then rejects a module that is not in the table under that name. A
+    second name in the table would satisfy it too, but would keep the module and its data in memory for ever.
+    """
+
+    @property
+    def name(self) -> str:
+        name: str = vars(self)["name"]
+        if sys._getframe(1).f_code is _RELOAD:
+            for module in [each for each in _outdated if _namespace(each).get("__spec__") is self]:
+                _reinstate(name, module)
+        return name
+
+    @name.setter
+    def name(self, name: str) -> None:
+        vars(self)["name"] = name
+
+
+def _reinstate(name: str, module: ModuleType) -> None:
+    """Put an outdated module into Python's table. Its successor there becomes outdated instead."""
+    if not any(finder.find_spec(name.partition(".")[0], None) for finder in sys.meta_path):
+        return  # the reload will fail, and must not leave the old code to the next run
+    package_name, _, attribute = name.rpartition(".")
+    package = _namespace(importlib.import_module(package_name)) if package_name else {}
+    successor = sys.modules.get(name)
+    mark_outdated([successor])
+    _outdated.discard(module)
+    sys.modules[name] = module
+    if package.get(attribute) is successor:
+        package[attribute] = module
+
+
 class _ImportWatcher:
     """One of Python's finders of modules. It finds nothing, and only notes what the next one will find."""
 
@@ -78,94 +155,18 @@ class _ImportWatcher:
             note_import(spec)
 
 
-class ReusedModules:
-    """Outdated modules that somebody still holds, as a notebook does after ``import m``.
-
-    The next import of such a module runs in the same object. Its holder then sees the code that a run has
-    used, and `importlib.reload` keeps working. A module that nobody holds is simply replaced. So is an
-    unedited one with data, which its holder keeps.
-    """
-
-    def __init__(self) -> None:
-        self._modules = WeakValueDictionary[str, ModuleType]()
-        #: the spec of each one that is back in Python's table; a reload replaces it
-        self._restored: dict[str, ModuleSpec | None] = {}
-
-    def add(self, modules: Mapping[str, ModuleType]) -> None:
-        """Add modules that are about to leave Python's table."""
-        self._modules.update(modules)
-
-    def reuse_for(self, spec: ModuleSpec) -> None:
-        """Let an import use the earlier object of its module, if there is one."""
-        module = self._modules.get(spec.name)
-        if (
-            module is not None
-            and isinstance(spec.loader, SourceFileLoader)
-            and _file_of(module) == spec.origin
-            and (changed_files({spec.name: module}) or not holds_data(module, spec.loader.path))
-        ):
-            spec.loader = _InPlaceLoader(spec.name, spec.loader.path, self._modules)
-
-    def restore_unused(self) -> None:
-        """Put those that were not imported again back into Python's table, where a reload needs them."""
-        for name, module in sorted(self._modules.items()):
-            package, _, attribute = name.rpartition(".")
-            if name in sys.modules or (package and package not in sys.modules):
-                continue
-            sys.modules[name] = module
-            self._restored[name] = module.__spec__
-            if package:
-                vars(sys.modules[package]).setdefault(attribute, module)
-
-    def withdraw_unused(self) -> list[str]:
-        """Undo `restore_unused`, except for modules that were reloaded since. Return the names."""
-        withdrawn = []
-        for name, module in list(self._modules.items()):
-            if name not in self._restored or module.__spec__ is not self._restored[name]:
-                del self._modules[name]
-                continue
-            withdrawn.append(name)
-            if sys.modules.get(name) is module:
-                del sys.modules[name]
-            package, _, attribute = name.rpartition(".")
-            if getattr(sys.modules.get(package), attribute, None) is module:
-                delattr(sys.modules[package], attribute)
-        self._restored.clear()
-        return withdrawn
-
-
-class _InPlaceLoader(SourceFileLoader):
-    """A loader that runs a file in the emptied object of an outdated module. An error restores that."""
-
-    def __init__(self, name: str, path: str, outdated: WeakValueDictionary[str, ModuleType]) -> None:
-        super().__init__(name, path)
-        self._outdated = outdated
-        self._earlier_names: dict[str, object] | None = None
-
-    def create_module(self, spec: ModuleSpec) -> ModuleType | None:
-        module = self._outdated.pop(self.name, None)
-        if module is not None:
-            self._earlier_names = dict(vars(module))
-            vars(module).clear()
-            module.__doc__ = None
-        return module
-
-    def exec_module(self, module: ModuleType) -> None:
-        earlier_names, self._earlier_names = self._earlier_names, None
-        try:
-            super().exec_module(module)
-        except BaseException:
-            if earlier_names is not None:
-                vars(module).clear()
-                vars(module).update(earlier_names)
-                self._outdated[self.name] = module
-            raise
+def _namespace(module: object) -> dict[str, Any]:
+    """Return the variables of a module, or none for another object in Python's table."""
+    if not issubclass(type(module), ModuleType):  # a library of cffi only pretends to be an instance
+        return {}
+    namespace: dict[str, Any] = ModuleType.__getattribute__(
+        module, "__dict__"
+    )  # vars would import a lazy one
+    return namespace
 
 
 def _file_of(module: object) -> str | None:
-    if not issubclass(type(module), ModuleType):  # a library of cffi only pretends to be an instance
-        return None
-    file = ModuleType.__getattribute__(module, "__dict__").get("__file__")  # getattr would import a lazy one
+    file = _namespace(module).get("__file__")
     return file if isinstance(file, str) else None
 
 
