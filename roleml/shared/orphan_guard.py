@@ -32,6 +32,21 @@ except OSError as error:
     sys.exit(f"cannot start {sys.argv[2]}: {error.strerror}")
 """
 
+#: The guard imports its parent's RoleML. That may be in site-packages, which must follow the standard library
+#: on Python's path.
+_IMPORT_AND_GUARD = """\
+import sys
+folder, timeout_s = sys.argv[1:]
+sys.path[:] = [*filter(None, sys.path), folder]
+from importlib.machinery import PathFinder
+from importlib.util import module_from_spec
+spec = PathFinder.find_spec("roleml", [folder])
+sys.modules["roleml"] = package = module_from_spec(spec)
+spec.loader.exec_module(package)
+from roleml.shared.orphan_guard import _guard
+_guard(float(timeout_s))
+"""
+
 
 class OrphanGuard:
     """The parent's handle of a guard. Orphans get SIGTERM, and are killed after `timeout_s`.
@@ -42,10 +57,10 @@ class OrphanGuard:
 
     def __init__(self, timeout_s: float) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-m", __name__, str(timeout_s)],
+            [sys.executable, "-c", _IMPORT_AND_GUARD, str(Path(__file__).parents[2]), str(timeout_s)],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
-            cwd=Path(__file__).parents[2],  # so that it imports this RoleML, and none of the user's modules
+            cwd="/",  # so that a relative PYTHONPATH finds none of the user's modules
             start_new_session=True,  # so that the signals of a terminal spare it
         )
         assert self._process.stdin is not None
@@ -79,7 +94,3 @@ def _guard(timeout_s: float) -> None:
     below = descendants(running)  # a shell script would leave them running
     end_processes(running, timeout_s)
     end_processes(below, timeout_s)
-
-
-if __name__ == "__main__":
-    _guard(float(sys.argv[1]))

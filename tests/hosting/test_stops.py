@@ -9,18 +9,25 @@ from __future__ import annotations
 import json
 import os
 import random
+import shutil
 import signal
 import subprocess
 import sys
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from typing import ClassVar
 
 import psutil
 import pytest
 
-from tests.actors import wait_until
+import roleml.essentials as rml
+from roleml.shared import orphan_guard
+from roleml.shared.orphan_guard import OrphanGuard
+from roleml.shared.stop_limit import stop_limit
+from roleml.simulation import Experiment, run
+from tests.actors import DEADLINE_S, wait_until
 from tests.programs import ROOT
 
 pytestmark = [pytest.mark.posix, pytest.mark.cold_starts]
@@ -276,6 +283,77 @@ def test_the_runs_of_a_sweep_end_with_it(tmp_path, number, launcher):
     with Command(tmp_path, "sweep", "task", more=launcher) as command:
         command.wait_for_stall()
         assert command.end_by(number) == {signal.SIGHUP: 129, signal.SIGKILL: -9}[number]
+
+
+@contextmanager
+def guarded_program(guard):
+    """Yield a process that has reported to the guard, and echoes each line."""
+    command = guard.guarded([shutil.which("cat")])
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0, pass_fds=[guard.descriptor]
+    ) as process:
+        assert echoes(process)
+        yield process
+
+
+def echoes(process):
+    with suppress(BrokenPipeError):
+        process.stdin.write(b"alive\n")
+    return process.stdout.readline() == b"alive\n"
+
+
+def abandon(guard):
+    """Close the pipe, as the death of the parent does, and wait until the guard has done its work."""
+    guard._pipe.close()
+    assert guard._process.wait(DEADLINE_S) == 0
+
+
+def test_the_guard_of_a_sweep_spares_a_process_with_the_id_of_an_ended_run():
+    guard = OrphanGuard(0.1)
+    with guarded_program(guard) as run_in_progress, guarded_program(guard) as stranger:
+        guard.forget(stranger.pid)
+        abandon(guard)
+        assert (echoes(run_in_progress), echoes(stranger)) == (False, True)
+
+
+def test_the_guard_imports_its_parents_roleml_but_no_backport_beside_it(tmp_path, monkeypatch):
+    installed, other = tmp_path / "site-packages", tmp_path / "other"
+    for folder in (installed, other):
+        folder.mkdir()
+    (installed / "roleml").symlink_to(ROOT / "roleml")
+    for file in (installed / "typing.py", installed / "pathlib.py", other / "roleml.py"):
+        file.write_text("raise ImportError('the wrong module')")
+    monkeypatch.setattr(orphan_guard, "__file__", str(installed / "roleml/shared/orphan_guard.py"))
+    monkeypatch.setenv("PYTHONPATH", str(other))
+    guard = OrphanGuard(0.1)
+    with guarded_program(guard) as orphan:
+        abandon(guard)
+        assert not echoes(orphan)
+
+
+def use_five_seconds(used_before_s):
+    """Use up a part of the process's limit for its stop, without taking that time."""
+    used_before_s.append(stop_limit._used_s)
+    stop_limit._used_s += 5
+
+
+class SlowToStop(rml.Role, rml.Runnable):
+    used_before_s: ClassVar[list[float]] = []
+    slow = rml.Element(
+        list, default_constructor=lambda: SlowToStop.used_before_s, default_destructor=use_five_seconds
+    )
+
+    def run(self):
+        self.slow()
+
+
+def test_each_actor_of_a_simulation_has_the_whole_limit_for_its_stop(tmp_path, monkeypatch):
+    monkeypatch.setattr(stop_limit, "_used_s", 0.0)
+    monkeypatch.setattr(SlowToStop, "used_before_s", [])
+    actors = [{"name": name, "roles": {"own": f"{__name__}.SlowToStop"}} for name in "abc"]
+    (tmp_path / "app.yaml").write_text(json.dumps({"profiles": actors}))
+    run(Experiment.load(tmp_path / "app.yaml"))
+    assert SlowToStop.used_before_s == [0, 0, 0]
 
 
 def test_an_actor_that_is_being_built_ends_with_its_batch(tmp_path):
