@@ -8,15 +8,17 @@ import random
 import sys
 import threading
 import time
+from contextlib import suppress
 from functools import partial
 from subprocess import check_output
 
 import pytest
 
 import roleml.essentials as rml
+from roleml.core.actor.failures import MOST_FAILURES
 from roleml.core.role.channels import attribute
 from roleml.shared.deadline import Deadline
-from roleml.testing import hosted, private_actors
+from roleml.testing import HostedRole, hosted, private_actors
 from tests.actors import DEADLINE_S, wait_until
 
 
@@ -77,6 +79,24 @@ def test_events_are_copies_in_order_since_the_start():
         events = counter.events("counted", count=0)
     assert [each.args["number"] for each in events] == list(range(200))
     assert events[1].payloads == {"numbers": [0, 1]}
+
+
+def test_a_count_of_zero_waits_for_the_events_that_are_still_on_their_way(monkeypatch):
+    test_waits = threading.Event()
+    receive, raise_failures = HostedRole._receive, private_actors.PrivateActors.raise_failures
+
+    def receive_late(*arguments):
+        test_waits.wait(DEADLINE_S)
+        receive(*arguments)
+
+    monkeypatch.setattr(HostedRole, "_receive", receive_late)
+    with hosted(Counter()) as counter:
+        counter.call("count", {"up_to": 3})
+        # Each wait looks for failures before it blocks.
+        counter._actors.raise_failures = lambda: (test_waits.set(), raise_failures(counter._actors))
+        events = counter.events("counted", count=0)
+        test_waits.set()
+    assert [each.args["number"] for each in events] == [0, 1, 2]
 
 
 def test_the_first_event_of_run_is_not_lost():
@@ -335,6 +355,25 @@ def test_only_an_unread_task_fails_the_block():
     with pytest.raises(rml.HandlerError, match="ZeroDivisionError"), hosted(Counter()) as counter:
         kept = counter.call_task("divide", {"by": 0})
     assert "divide" in repr(kept)
+
+
+def test_a_task_that_fails_at_the_end_is_noticed_after_any_number_of_failures_that_were_read(monkeypatch):
+    class FailsWhenCancelled(Counter):
+        @rml.Task(expand=True)
+        def poll(self, caller):
+            polling.set()
+            with suppress(rml.TaskCancelledError):
+                wait_until(rml.check_cancelled)
+            raise KeyError("late")
+
+    polling = threading.Event()
+    monkeypatch.setattr(private_actors, "GRACE_S", 0.1)
+    monkeypatch.setattr(private_actors, "_BRIEF_S", DEADLINE_S)
+    with pytest.raises(rml.HandlerError, match="late"), hosted(FailsWhenCancelled()) as role:  # noqa: PT012
+        for _ in range(MOST_FAILURES + 1):
+            assert role.call_task("divide", {"by": 0}).exception(DEADLINE_S)
+        role.call_task("poll")
+        assert polling.wait(DEADLINE_S)
 
 
 def test_an_error_of_the_block_stays_and_names_other_failures():
