@@ -382,10 +382,8 @@ def test_every_page_is_in_the_table_of_contents() -> None:
     assert {*MANUAL, *API_PAGES} - {DOCS / "index.md"} == {page for page in listed if page.exists()}
 
 
-def test_the_index_has_a_sentence_for_each_page() -> None:
-    rows = re.findall(
-        r"^\| \[.+\]\((\S+)\) \| .+\. \|$", (DOCS / "index.md").read_text("utf-8"), re.MULTILINE
-    )
+def test_the_index_lists_each_page() -> None:
+    rows = re.findall(r"^- \[.+\]\((\S+)\)$", (DOCS / "index.md").read_text("utf-8"), re.MULTILINE)
     rows.remove("../CHANGELOG.md")
     assert sorted(["index.md", *rows]) == sorted(page.relative_to(DOCS).as_posix() for page in MANUAL)
 
