@@ -449,6 +449,11 @@ class Experiment:
         return self._options.start_within_s
 
     @property
+    def stored_tasks(self) -> bool:
+        """True if the embedded broker keeps the tasks of a crashed actor, as RabbitMQ does."""
+        return self._options.stored_tasks
+
+    @property
     def idle_models_mb(self) -> float:
         """The memory that the models of idle simulated clients may use, in MB."""
         return self._options.idle_models_mb

@@ -144,6 +144,13 @@ class ExperimentOptions:
             config_type=Number("a time in seconds"),
         ),
     ] = None
+    stored_tasks: Annotated[
+        bool,
+        Option(
+            "let the embedded broker keep a crashed actor's tasks for its next process, as RabbitMQ does",
+            absent_in_old_runs=True,
+        ),
+    ] = False
 
     def __post_init__(self) -> None:
         """Give `stack` and its old name `batch` the same value."""
@@ -207,6 +214,8 @@ def with_all_defaults(config: Mapping[str, Any]) -> dict[str, Any]:
     section = vars(ExperimentOptions(**without_empty(config.get("experiment") or {})))
     if section["start_within_s"] is None:  # the stored settings of earlier releases must compare equal
         del section["start_within_s"]
+    if not section["stored_tasks"]:
+        del section["stored_tasks"]
     return dict(with_defaults({**config, "experiment": section}))
 
 

@@ -2,21 +2,37 @@
 
 The sender's thread delivers a message, which only puts it into a queue of the receiver. Each message is one
 copy of the sender's data, for any number of targets. So actors never share objects.
+
+A task for an absent actor is returned, except within `storing_tasks`.
 """
 
 from __future__ import annotations
 
+import logging
 import threading
-from collections.abc import Collection, Hashable, Iterable, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, Protocol, TypeVar
 
-from roleml.messaging.codec import Body
-from roleml.messaging.envelope import Address, Envelope, Kind
+from roleml.messaging.codec import Body, Codec
+from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps, passes
-from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
+from roleml.messaging.task_store import TaskStore
+from roleml.messaging.transport import (
+    MAX_CRASHES,
+    Absence,
+    Presence,
+    Receiver,
+    RollCall,
+    Stats,
+    Transport,
+    report_end,
+)
 from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
 from roleml.shared.forks import call_in_forks, renew_locks
+
+logger = logging.getLogger("roleml.messaging")
 
 Key = TypeVar("Key", bound=Hashable)
 
@@ -45,6 +61,7 @@ class EmbeddedBroker:
     def __init__(self, url: str) -> None:
         self.url = url
         self.dormant: Dormant | None = None
+        self.task_store: TaskStore | None = None
         #: true from the first subscription with filters on
         self.has_filters = False
         self._lock = threading.Lock()
@@ -150,6 +167,17 @@ def broker_at(url: str) -> EmbeddedBroker:
     return _registry.get(url) or _registry.setdefault(url, EmbeddedBroker(url))
 
 
+@contextmanager
+def storing_tasks(url: str) -> Iterator[None]:
+    """Let a broker keep the tasks of the actors that are created within the block, as RabbitMQ does."""
+    broker = broker_at(url)
+    broker.task_store = TaskStore()
+    try:
+        yield
+    finally:
+        broker.task_store = None
+
+
 class EmbeddedTransport(Transport):
     """An actor's connection to an embedded broker."""
 
@@ -167,7 +195,11 @@ class EmbeddedTransport(Transport):
         self.followed: set[tuple[Address, str]] = set()
         #: false while others see the actor's simulated device as offline
         self.is_online = True
-        self._last_announcement = Presence.DOWN
+        self._is_killed = False
+        self._store = self._broker.task_store
+        self.keeps_tasks = self._store is not None
+        self._forgiven: set[tuple[str, str]] = set()
+        self._redelivered = 0
 
     @property
     def needs_stamps(self) -> bool:
@@ -180,29 +212,67 @@ class EmbeddedTransport(Transport):
     def start(self, receiver: Receiver) -> None:
         self._broker.join(self)
         self._receiver = self._sender = receiver
+        if self._store is not None:
+            self._redelivered, dead_lettered = self._store.count_crash(self.name, self._forgiven)
+            for task in dead_lettered:
+                reason = f"actor {self.name} died {MAX_CRASHES} times while running it"
+                text = f"{task.where} was dead-lettered: {reason}"
+                logger.error("%s", text)
+                self._fail(task, text)
 
     def bind(self, endpoint: str, services: Iterable[str], tasks: Iterable[str]) -> None:
         self._channels[endpoint] = {Kind.SERVICE: frozenset(services), Kind.TASK: frozenset(tasks)}
+        if self._store is not None and self._receiver is not None:
+            self._store.bind((self.name, endpoint), self._channels[endpoint][Kind.TASK])
 
     def open(self, endpoint: str) -> None:
-        """Do nothing: tasks arrive as soon as they are bound."""
+        if self._store is not None and self._receiver is not None and endpoint in self._channels:
+            self._store.open((self.name, endpoint), self._take)
 
     def forgive(self, tasks: Iterable[tuple[str, str]]) -> None:
-        """Do nothing: no task arrives a second time."""
+        self._forgiven.update(tasks)
 
     def unbind(self, endpoint: str, *, keep_tasks: bool = False) -> None:
-        self._channels.pop(endpoint, None)
+        was_bound = self._channels.pop(endpoint, None) is not None
+        if self._store is None or self._receiver is None or not was_bound:
+            return
+        role = self.name, endpoint
+        if not keep_tasks:
+            self._store.bind(role, ())
+            self._store.open(role, self._take)  # the actor refuses the waiting tasks
+        self._store.close(role)
 
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
         copy: Body | None = None
+        store = self._store if self._receiver is not None else None
         for envelope in envelopes:
             target = self._broker.member(envelope.target[0])
+            if store is not None and store.takes(envelope):
+                copy = copy or copy_for_delivery(body)
+                self._put_into_queue(store, envelope, copy)
+                continue
+            if store is not None and envelope.kind is Kind.RESULT:  # even if its caller has left
+                store.acknowledge(envelope)
             absence = self._absence(envelope, target)
             if absence is not None:
                 self._sender.returned(envelope, absence)
             elif target is not None:
                 copy = copy or copy_for_delivery(body)
-                target._take(envelope, copy)
+                if store is not None and envelope.kind is Kind.SERVICE:
+                    store.deliver_after_tasks(envelope, copy, target._take)
+                else:
+                    target._take(envelope, copy)
+
+    def _put_into_queue(self, store: TaskStore, envelope: Envelope, body: Body) -> None:
+        for task in store.put(envelope, body):
+            self._fail(task, f"{task.where} was cancelled through another call with the same key")
+        if envelope.kind is Kind.TASK:
+            self._sender.kept(envelope)
+
+    def _fail(self, task: Envelope, text: str) -> None:
+        """Answer a stored task with an error, in place of its role."""
+        reply = Envelope(Kind.RESULT, task.id, task.target, task.source, task.channel, answer=Answer.FAILURE)
+        self.send([reply], Codec().encode(Failure(FailureKind.FAILED, text, "", "").parts()))
 
     def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
         members = self._broker.subscribers(envelope.source, envelope.channel, stamps or {})
@@ -253,16 +323,27 @@ class EmbeddedTransport(Transport):
         return dormant is not None and address[1] in dormant.roles_of(address[0])
 
     def stats(self) -> Stats:
-        return super().stats()
+        stats = super().stats()
+        return stats._replace(redelivered=self._redelivered) if self._redelivered else stats
 
     def mark_killed(self) -> None:
-        self._last_announcement = Presence.KILLED
+        self._is_killed = True
 
     def stop(self) -> None:
-        if self._receiver is not None:
-            self._broker.leave(self)
-            self._receiver = None
-            self.announce(self._last_announcement)
+        if self._receiver is None:
+            return
+        if self._store is not None:
+            self._store.disconnect(self.name, is_killed=self._is_killed, bound_roles=self._channels)
+        self._broker.leave(self)
+        self._receiver = None
+        if self._store is None:
+            self.announce(Presence.KILLED if self._is_killed else Presence.DOWN)
+            return
+        for watcher in self._broker.watchers(self.name):
+            receiver = watcher._receiver
+            if receiver is not None:
+                report_end(receiver, self.name, self.incarnation, is_complete=not self._is_killed)
+        self.announce(Presence.DOWN)
 
     def _absence(self, envelope: Envelope, target: EmbeddedTransport | None) -> Absence | None:
         """Return the reason why nobody takes this envelope; ``None`` if somebody does."""

@@ -23,6 +23,8 @@ from roleml.shared.suggestions import nearest
 
 #: The size of the random number of a stream: the events of one channel from the start of its role to its end.
 STREAM_BITS = 24
+#: A stored task is dead-lettered after this number of processes has died while running it.
+MAX_CRASHES = 3
 
 
 class Presence(Enum):
@@ -130,6 +132,14 @@ def report_end(receiver: Receiver, actor: str, incarnation: str, *, is_complete:
     ended = getattr(receiver, "ended", None)
     if ended is not None:
         ended(actor, incarnation, is_complete=is_complete)
+
+
+def is_same_task(task: Envelope, cancellation: Envelope) -> bool:
+    """Return true if a cancellation names this task, by its id or its key."""
+    if task.source[0] == cancellation.source[0] and task.id == cancellation.id:
+        return True
+    name = (cancellation.source, cancellation.target, cancellation.channel, cancellation.key)
+    return cancellation.key != "" and (task.source, task.target, task.channel, task.key) == name
 
 
 class _Counter:

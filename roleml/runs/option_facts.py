@@ -42,4 +42,5 @@ EXPERIMENT_NOT_COMPARED = (
 EXPERIMENT_ABSENT_IN_OLD_RUNS = {
     "clock": "real",
     "seeded_noise": False,
+    "stored_tasks": False,
 }

@@ -23,7 +23,7 @@ from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
 from roleml.simulation.main_process.execution import execute, run_until_returned
 from roleml.simulation.virtual.caller import require_clock, run_virtually
 from roleml.simulation.worker_processes.auto import resolve_auto_workers
-from roleml.simulation.worker_processes.starting import require_process_support
+from roleml.simulation.worker_processes.starting import require_process_support, require_task_store
 
 __all__ = [
     "Outcome",
@@ -80,6 +80,7 @@ def run(
     require_closed(experiment)
     require_process_support(experiment)
     require_clock(experiment, broker)
+    require_task_store(experiment, broker)
     simulate = partial(
         _simulate,
         broker=broker,

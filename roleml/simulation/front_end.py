@@ -14,7 +14,7 @@ from roleml.runs.report.page import write_page
 from roleml.runs.run import Run
 from roleml.shared.stop_limit import stop_limit
 from roleml.simulation.virtual.caller import require_clock, suggestion
-from roleml.simulation.worker_processes.starting import starting_workers_early
+from roleml.simulation.worker_processes.starting import require_task_store, starting_workers_early
 
 
 class Summaries(Protocol):
@@ -48,6 +48,7 @@ class FrontEnd(ABC, Generic[S]):
     def simulate(self, experiment: Experiment) -> tuple[S, Outcome]:
         """Validate an experiment, show its setup, run it, and write its report."""
         require_closed(experiment)
+        require_task_store(experiment, self.broker)
         with starting_workers_early(experiment):
             summaries = self.validate(experiment)
             experiment = summaries.experiment

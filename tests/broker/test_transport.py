@@ -25,7 +25,7 @@ from roleml.messaging.transport import open_transport
 from tests.actors import DEADLINE_S, wait_until
 from tests.broker.broker import Broker
 from tests.broker.client import channel_to
-from tests.messaging.transport_contract import Inbox, Peer, TransportContract
+from tests.messaging.transport_contract import Inbox, Peer, StoredTasksContract, TransportContract
 
 pytestmark = [pytest.mark.one_try("the order of starting"), pytest.mark.on_double]
 
@@ -37,7 +37,7 @@ def url(broker_url: str) -> str:
     return broker_url
 
 
-class TestRabbitTransport(TransportContract):
+class TestRabbitTransport(TransportContract, StoredTasksContract):
     pass
 
 

@@ -5,9 +5,10 @@ import uuid
 
 import pytest
 
-from roleml.messaging.embedded import broker_at
+from roleml.messaging.embedded import broker_at, storing_tasks
+from roleml.messaging.envelope import Kind
 from roleml.messaging.transport import SCHEMES, Transport, open_transport
-from tests.messaging.transport_contract import Peer, TransportContract
+from tests.messaging.transport_contract import Peer, StoredTasksContract, TransportContract
 
 
 @pytest.fixture
@@ -17,6 +18,48 @@ def url() -> str:
 
 class TestEmbeddedTransport(TransportContract):
     pass
+
+
+class TestEmbeddedTransportThatStoresTasks(TransportContract, StoredTasksContract):
+    @pytest.fixture(autouse=True)
+    def stored(self, url):
+        with storing_tasks(url):
+            yield
+
+    def test_the_waiting_tasks_of_a_removed_role_reach_its_actor_which_refuses_them(self, connect) -> None:
+        a, b = connect("a"), connect("b")
+        b.transport.bind("role", [], ["work"])
+        a.send("b/role.work", kind=Kind.TASK, id="waits")
+        assert b.inbox.delivered.empty()
+        b.transport.unbind("role")
+        assert b.inbox.next()[0].id == "waits"
+
+    def test_a_service_call_does_not_overtake_stored_tasks(self, connect, monkeypatch) -> None:
+        a, b = connect("a"), connect("b")
+        b.transport.bind("role", ["ask"], ["work"])
+        for name in ("first", "second"):
+            a.send("b/role.work", kind=Kind.TASK, id=name)
+        arrived = []
+
+        def deliver(envelope, body):
+            if envelope.id == "first":
+                a.send("b/role.ask", kind=Kind.SERVICE, id="service")
+            arrived.append(envelope.id)
+
+        monkeypatch.setattr(b.inbox, "deliver", deliver)
+        b.transport.open("role")
+        assert arrived == ["first", "second", "service"]
+
+    def test_a_dead_process_cannot_close_the_queue_of_its_successor(self, connect) -> None:
+        a, old = connect("a"), connect("b")
+        old.transport.bind("role", [], ["work"])
+        old.transport.stop()
+        new = connect("b")
+        new.transport.bind("role", [], ["work"])
+        new.transport.open("role")
+        old.transport.unbind("role")
+        a.send("b/role.work", kind=Kind.TASK, id="arrives")
+        assert new.inbox.next()[0].id == "arrives"
 
 
 def test_brokers_with_different_urls_are_separate() -> None:

@@ -9,17 +9,17 @@ from __future__ import annotations
 import queue
 import random
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import pytest
 
 from roleml.messaging.codec import Codec
 from roleml.messaging.codec.frame import Body
-from roleml.messaging.envelope import Answer, Envelope, Kind
+from roleml.messaging.envelope import Answer, Envelope, Failure, Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import filter_of, passes, stamps_of
-from roleml.messaging.transport import Absence, Presence, Transport, open_transport
+from roleml.messaging.transport import MAX_CRASHES, Absence, Presence, Transport, open_transport
 from tests.actors import DEADLINE_S, wait_until
 
 codec = Codec()
@@ -33,6 +33,7 @@ class Inbox:
         self.back: queue.Queue[tuple[Envelope, Absence]] = queue.Queue()
         self.stored: queue.Queue[Envelope] = queue.Queue()
         self.news: queue.Queue[tuple[str, Presence]] = queue.Queue()
+        self.ends: queue.Queue[tuple[str, str, bool]] = queue.Queue()
 
     def deliver(self, envelope: Envelope, body: Body) -> None:
         self.delivered.put((envelope, body))
@@ -46,6 +47,9 @@ class Inbox:
     def presence(self, actor: str, state: Presence) -> None:
         self.news.put((actor, state))
 
+    def ended(self, actor: str, incarnation: str, *, is_complete: bool) -> None:
+        self.ends.put((actor, incarnation, is_complete))
+
     def next(self) -> tuple[Envelope, Any]:
         envelope, body = self.delivered.get(timeout=DEADLINE_S)
         return envelope, codec.decode(body)
@@ -54,10 +58,11 @@ class Inbox:
 class Peer:
     """A connected actor."""
 
-    def __init__(self, name: str, url: str) -> None:
+    def __init__(self, name: str, url: str, forgiven: Iterable[tuple[str, str]] = ()) -> None:
         self.name = name
         self.inbox = Inbox()
         self.transport: Transport = open_transport(url, name)
+        self.transport.forgive(forgiven)
         self.transport.start(self.inbox)
         self.transport.bind("me", [], [])
 
@@ -88,7 +93,7 @@ class Peer:
             pass
 
 
-Connect = Callable[[str], Peer]
+Connect = Callable[..., Peer]
 
 #: args of events; many are equal to each other, some have no stamp
 ARGS = [
@@ -98,19 +103,21 @@ ARGS = [
 ARG_NAMES = ["loss", "from", "kind", "x-match", "a.loss", "ä", "n" * 100, "n" * 101, " "]
 
 
-class TransportContract:
+class _Connecting:
     @pytest.fixture
     def connect(self, url: str) -> Iterator[Connect]:
         peers: list[Peer] = []
 
-        def connect(name: str) -> Peer:
-            peers.append(Peer(name, url))
+        def connect(name: str, forgiven: Iterable[tuple[str, str]] = ()) -> Peer:
+            peers.append(Peer(name, url, forgiven))
             return peers[-1]
 
         yield connect
         for peer in peers:
             peer.transport.stop()
 
+
+class TransportContract(_Connecting):
     def test_1_an_actor_receives_messages_to_its_name(self, connect: Connect) -> None:
         a, b = connect("a"), connect("b")
         a.send("b", content={"n": 1})
@@ -568,3 +575,151 @@ class TransportContract:
             a.send("b", content=n)
         a.transport.stop()
         assert [b.inbox.next()[1] for _ in range(50)] == list(range(50))
+
+
+def _worker(connect: Connect, forgiven: Iterable[tuple[str, str]] = ()) -> Peer:
+    """Connect a process of the actor b, whose role takes tasks."""
+    b = connect("b", forgiven)
+    b.transport.bind("role", ["ask"], ["work"])
+    b.transport.open("role")
+    return b
+
+
+def _crash(peer: Peer) -> None:
+    peer.transport.mark_killed()
+    peer.transport.stop()
+
+
+def _answer(peer: Peer, task: Envelope) -> None:
+    result = Envelope(Kind.RESULT, task.id, task.target, task.source, task.channel, answer=Answer.VALUE)
+    peer.transport.send([result], codec.encode(None))
+
+
+def _send_with_key(peer: Peer, kind: Kind, id: str, key: str) -> None:
+    envelope = Envelope(kind, id, (peer.name, "me"), ("b", "role"), "work", key=key)
+    peer.transport.send([envelope], codec.encode(None))
+
+
+def _tasks_until_last(caller: Peer, callee: Peer) -> list[Envelope]:
+    """Return the tasks that arrive before one that is sent now."""
+    caller.send("b/role.work", kind=Kind.TASK, id="last")
+    tasks = []
+    while (envelope := callee.inbox.next()[0]).id != "last":
+        if envelope.kind is Kind.TASK:
+            tasks.append(envelope)
+    return tasks
+
+
+class StoredTasksContract(_Connecting):
+    """Further promises of a transport that keeps tasks."""
+
+    def test_3_a_task_for_an_absent_actor_is_stored_and_a_service_is_returned(self, connect: Connect) -> None:
+        a, b = connect("a"), _worker(connect)
+        b.transport.unbind("role", keep_tasks=True)
+        b.transport.stop()
+        _send_with_key(a, Kind.TASK, "waits", "round 3")
+        assert a.inbox.stored.get(timeout=DEADLINE_S).id == "waits"
+        a.send("b/role.ask", kind=Kind.SERVICE, id="fails")
+        assert a.inbox.back.get(timeout=DEADLINE_S)[0].id == "fails"
+        (task,) = _tasks_until_last(a, _worker(connect))
+        assert (task.id, task.key, task.source) == ("waits", "round 3", ("a", "me"))
+
+    def test_3_a_task_for_an_actor_that_never_existed_is_returned(self, connect: Connect) -> None:
+        a = connect("a")
+        a.send("b/role.work", kind=Kind.TASK)
+        assert a.inbox.back.get(timeout=DEADLINE_S)[1] is Absence.NO_ACTOR
+        assert a.inbox.stored.empty()
+
+    def test_4_unfinished_tasks_run_before_waiting_ones_and_answered_ones_do_not(
+        self, connect: Connect
+    ) -> None:
+        a, b = connect("a"), _worker(connect)
+        for name in ("first", "answered", "third"):
+            a.send("b/role.work", kind=Kind.TASK, id=name)
+        tasks = [b.inbox.next()[0] for _ in range(3)]
+        _answer(b, tasks[1])
+        assert a.inbox.next()[0].id == "answered"
+        _crash(b)
+        a.send("b/role.work", kind=Kind.TASK, id="waiting")
+        assert [each.id for each in _tasks_until_last(a, _worker(connect))] == ["first", "third", "waiting"]
+
+    def test_4_a_task_outlives_its_caller_and_ends_with_a_result_for_nobody(self, connect: Connect) -> None:
+        a, b = connect("a"), _worker(connect)
+        a.send("b/role.work", kind=Kind.TASK, id="orphan")
+        b.inbox.next()
+        _crash(a)
+        _crash(b)
+        b = _worker(connect)
+        task, _ = b.inbox.next()
+        assert task.id == "orphan"
+        _answer(b, task)
+        b.flush(b)
+        _crash(b)
+        assert _tasks_until_last(connect("c"), _worker(connect)) == []
+
+    def test_4_a_cancellation_removes_an_interrupted_task_and_the_calls_with_its_key(
+        self, connect: Connect
+    ) -> None:
+        a, b = connect("a"), _worker(connect)
+        for name, key in (("cancelled", "one"), ("repeated", "one"), ("other", "two")):
+            _send_with_key(a, Kind.TASK, name, key)
+            b.inbox.next()
+        _crash(b)
+        _send_with_key(a, Kind.CANCEL, "cancelled", "one")
+        a.send("b/role.work", kind=Kind.TASK, id="later")
+        while a.inbox.stored.get(timeout=DEADLINE_S).id != "later":
+            pass
+        assert [each.id for each in _tasks_until_last(a, _worker(connect))] == ["other", "later"]
+        reply, failure = a.inbox.next()
+        assert (reply.id, reply.answer) == ("repeated", Answer.FAILURE)
+        assert "cancelled through another call" in Failure.of_parts(failure).text
+
+    def test_4_a_task_is_dead_lettered_after_three_crashes(self, connect: Connect) -> None:
+        a, b = connect("a"), _worker(connect)
+        a.send("b/role.work", kind=Kind.TASK, id="poison")
+        for _ in range(MAX_CRASHES):
+            assert b.inbox.next()[0].id == "poison"
+            assert a.inbox.delivered.empty()
+            _crash(b)
+            b = _worker(connect)
+        reply, failure = a.inbox.next()
+        assert (reply.id, reply.source, reply.answer) == ("poison", ("b", "role"), Answer.FAILURE)
+        assert "dead-lettered: actor b died 3 times" in Failure.of_parts(failure).text
+        assert _tasks_until_last(a, b) == []
+
+    def test_4_only_one_of_two_suspects_is_dead_lettered(self, connect: Connect) -> None:
+        a, b = connect("a"), _worker(connect)
+        for name in ("first", "second"):
+            a.send("b/role.work", kind=Kind.TASK, id=name)
+        for crashes in range(MAX_CRASHES):
+            assert b.inbox.next()[0].id == "first"
+            if crashes < MAX_CRASHES - 1:  # later, it may wait for the other suspect
+                assert b.inbox.next()[0].id == "second"
+            _crash(b)
+            b = _worker(connect)
+        assert a.inbox.next()[0].id == "first"
+        assert b.inbox.next()[0].id == "second"
+
+    def test_4_a_crash_does_not_count_for_a_forgiven_task(self, connect: Connect) -> None:
+        a, b = connect("a"), _worker(connect)
+        a.send("b/role.work", kind=Kind.TASK, id="progresses")
+        for _ in range(MAX_CRASHES + 1):
+            assert b.inbox.next()[0].id == "progresses"
+            _crash(b)
+            b = _worker(connect, [("a", "progresses")])
+        assert b.inbox.next()[0].id == "progresses"
+        assert a.inbox.delivered.empty()
+
+    @pytest.mark.parametrize("is_killed", [False, True])
+    def test_6_a_watcher_learns_which_process_has_ended_and_how(
+        self, connect: Connect, is_killed: bool
+    ) -> None:
+        a, b = connect("a"), connect("b")
+        a.transport.watch("b")
+        b.transport.announce(Presence.READY)
+        assert a.inbox.news.get(timeout=DEADLINE_S) == ("b", Presence.READY)
+        if is_killed:
+            b.transport.mark_killed()
+        b.transport.stop()
+        assert a.inbox.news.get(timeout=DEADLINE_S) == ("b", Presence.DOWN)
+        assert a.inbox.ends.get_nowait() == ("b", b.transport.incarnation, not is_killed)

@@ -11,6 +11,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.role.exceptions import TaskResultTimeoutError
+from roleml.messaging.embedded import storing_tasks
 from roleml.messaging.envelope import Kind
 from roleml.messaging.transport import Absence, Presence, wrapped_transports
 from roleml.simulation.simulated_devices.availability import Intervals
@@ -18,7 +19,7 @@ from roleml.simulation.simulated_devices.device import Device
 from roleml.simulation.simulated_devices.network import SimulatedTransport
 from roleml.simulation.simulated_devices.timeline import Timeline
 from tests.actors import DEADLINE_S, Actors, Probe, at, in_thread
-from tests.messaging.transport_contract import Peer, TransportContract
+from tests.messaging.transport_contract import Peer, StoredTasksContract, TransportContract
 from tests.simulation.now import Now
 
 Wrap = Callable[..., Any]
@@ -49,6 +50,13 @@ class TestSimulatedTransport(TransportContract):
     def devices(self, timeline: Timeline) -> Iterator[None]:
         device = Device(up_bytes_per_s=1e9, down_bytes_per_s=1e9, latency_s=0.0005, jitter_s=0.001, seed="0")
         with wrapped_transports(lambda transport: SimulatedTransport(transport, device, timeline)):
+            yield
+
+
+class TestSimulatedTransportWithStoredTasks(TestSimulatedTransport, StoredTasksContract):
+    @pytest.fixture(autouse=True)
+    def stored(self, url: str) -> Iterator[None]:
+        with storing_tasks(url):
             yield
 
 

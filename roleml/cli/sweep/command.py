@@ -281,7 +281,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
         with_guesses_of_earlier_runs,
     )
     from roleml.simulation.virtual.caller import require_clock
-    from roleml.simulation.worker_processes.starting import require_process_support
+    from roleml.simulation.worker_processes.starting import require_process_support, require_task_store
 
     is_run = Path(options.config).is_dir()
     changes = {"commands": arguments.instructions, "track": arguments.track, "seed": arguments.seed}
@@ -324,6 +324,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
         )
         runs = comparable
     require_process_support(experiment)
+    require_task_store(experiment, chosen_broker(None, ""))
     if any(each.workers > 1 for each in runs):
         require_posix("the option 'workers'")
     if any(each.is_virtual for each in runs):

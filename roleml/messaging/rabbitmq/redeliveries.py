@@ -37,6 +37,7 @@ import pika.channel
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.publisher import AHEAD_S, LARGE_BYTES, SHARE_AT_RISK, Outgoing
 from roleml.messaging.rabbitmq.validation import Incoming
+from roleml.messaging.transport import MAX_CRASHES
 
 #: Limits for the recorded messages, requests and tasks, each.
 REMEMBERED = 20_000
@@ -44,8 +45,6 @@ REMEMBERED = 20_000
 KEPT_REPLIES = 1_000
 #: Larger replies are not kept, but written to the broker's disk.
 SMALL_REPLY_BYTES = 4_096
-#: A task is dead-lettered after this number of processes has died while running it.
-MAX_CRASHES = 3
 
 #: (actor that created an id, id). Ids can be guessed, so an actor must not be able to use those of others.
 Key = tuple[str, str]

@@ -52,7 +52,6 @@ from roleml.messaging.rabbitmq.large_bodies import (
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.redeliveries import (
-    MAX_CRASHES,
     NARROW_CHUNKS,
     Acks,
     Decision,
@@ -71,6 +70,7 @@ from roleml.messaging.rabbitmq.trials import (
     was_on_trial,
 )
 from roleml.messaging.rabbitmq.validation import Incoming
+from roleml.messaging.transport import MAX_CRASHES, is_same_task
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
@@ -470,11 +470,3 @@ class Backlog:
         if self.is_open and not self._is_waiting:
             self.is_open = False
             self._complete()
-
-
-def is_same_task(task: Envelope, cancellation: Envelope) -> bool:
-    """Return true if a cancellation names this task, by its id or its key."""
-    if task.source[0] == cancellation.source[0] and task.id == cancellation.id:
-        return True
-    name = (cancellation.source, cancellation.target, cancellation.channel, cancellation.key)
-    return cancellation.key != "" and (task.source, task.target, task.channel, task.key) == name

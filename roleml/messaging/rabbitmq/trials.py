@@ -17,8 +17,9 @@ from dataclasses import dataclass
 from enum import Enum
 
 from roleml.messaging.rabbitmq.connection import Connection
-from roleml.messaging.rabbitmq.redeliveries import MAX_CRASHES, Held, Ledger
+from roleml.messaging.rabbitmq.redeliveries import Held, Ledger
 from roleml.messaging.rabbitmq.validation import Incoming
+from roleml.messaging.transport import MAX_CRASHES
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 

@@ -32,6 +32,7 @@ from roleml.library.data.common.reading import SHARED_DATA
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
 from roleml.library.recorder.record import SURVEY_S, Record
+from roleml.messaging.embedded import storing_tasks
 from roleml.messaging.stats import Sent
 from roleml.monitoring.backlog import RunTasks
 from roleml.shared.running_passes import PassState
@@ -159,6 +160,8 @@ class Hosts:
         for text in self.here.warnings():  # those about the configuration
             self._record.tracker.warn(text)
         try:
+            if self._experiment.stored_tasks and self._broker.startswith("embedded:"):
+                self._stack.enter_context(storing_tasks(self._broker))
             if self._local_shares:
                 self._stack.enter_context(_shared_data())
                 self._add_local_workers()

@@ -234,7 +234,7 @@ class SimulatedTransport(Transport):
         self._outages = VisibleOutages(transport, device.online, timeline)
         self._timeline = timeline
         self._shows_outages = device.shows_outages
-        if device.shows_outages and transport.keeps_tasks:
+        if device.shows_outages and transport.keeps_tasks and transport.connects_processes:
             raise ValueError(
                 f"the device of {self.name} has 'outages: visible', and RabbitMQ sees that its real "
                 "connection stays open; remove that key, or simulate without a broker"
@@ -253,8 +253,11 @@ class SimulatedTransport(Transport):
         self._outages.stop()
         self._up.break_off()
         self._down.break_off()
-        if not self.keeps_tasks:  # otherwise, the broker requeues them for the next process after unbind()
-            self._transport.stop()
+        if self.keeps_tasks and self.connects_processes:  # RabbitMQ requeues the tasks after unbind()
+            return
+        if self.keeps_tasks:
+            self._transport.mark_killed()
+        self._transport.stop()
 
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
         """Send a message after the device's upload time. After a crash, return it to the sender."""

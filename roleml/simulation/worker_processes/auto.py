@@ -37,7 +37,9 @@ def resolve_auto_workers(experiment: Experiment) -> tuple[Experiment, str]:
         return experiment, ""
     count = useful_workers(experiment)
     reason = ""
-    if count == 1:
+    if experiment.stored_tasks:
+        reason = "'stored_tasks' works only within one process"
+    elif count == 1:
         reason = "a second one would lack a core, memory, a GPU, or a client that it can host"
     elif cores() < MANY_CORES and not count_gpus(experiment.config):
         obstacle = prepare_for_fork()
@@ -52,6 +54,8 @@ def resolve_auto_workers(experiment: Experiment) -> tuple[Experiment, str]:
 def useful_workers(experiment: Experiment) -> int:
     """Return the largest number of workers that each have a core, a client, memory, and a GPU if needed."""
     if not has_posix() or experiment.clock == "virtual" or experiment.training_option("script"):
+        return 1
+    if experiment.stored_tasks:
         return 1
     runs = int(os.environ.get(RUNS_AT_ONCE_VARIABLE, "1"))
     worker_bytes = max(memory.own_bytes(), LEAST_WORKER_BYTES) + experiment.footprint.client_bytes

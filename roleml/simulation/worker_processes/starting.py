@@ -17,6 +17,7 @@ from roleml.experiments.experiment import Experiment
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.named import with_objects
 from roleml.shared.posix import require_posix
+from roleml.shared.usage import CommandError
 from roleml.simulation import memory
 from roleml.simulation.actors.task_limit import cores
 from roleml.simulation.forking import prepare_for_fork
@@ -43,6 +44,21 @@ def require_process_support(experiment: Experiment) -> None:
         require_posix("the option 'workers'")
     if experiment.training_option("script"):
         require_posix("the option 'script'")
+
+
+def require_task_store(experiment: Experiment, broker: str | None) -> None:
+    """Raise CommandError if an experiment has `stored_tasks`, and its broker cannot keep them."""
+    if not experiment.stored_tasks or str(broker).lower().startswith("amqp"):
+        return
+    if broker and not broker.startswith("embedded:"):
+        raise CommandError(
+            "'stored_tasks' needs the embedded broker or RabbitMQ; remove the key or the broker"
+        )
+    if experiment.workers > 1:
+        raise CommandError(
+            "the embedded broker stores tasks only within one process; remove 'stored_tasks' or the workers, "
+            "or use RabbitMQ"
+        )
 
 
 @contextmanager
