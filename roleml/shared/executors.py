@@ -28,7 +28,7 @@ from typing import Any
 from roleml.shared.explained_waits import ExplainedWait
 from roleml.shared.forks import call_in_forks
 from roleml.shared.resources import is_starved
-from roleml.shared.waiting import poll_s
+from roleml.shared.waiting import SimulatedCrash, poll_s
 
 logger = logging.getLogger("roleml.threads")
 
@@ -348,6 +348,8 @@ class ElasticPool:
             job, worker.job = worker.job, None
             try:
                 Context().run(job)
+            except SimulatedCrash:
+                pass
             except BaseException:  # even SystemExit: the next job needs this thread
                 logger.exception("a background job failed")
             del job  # its results may be large; do not hold them while idle
@@ -559,6 +561,8 @@ class OrderedExecutor:
             while (job := self._next(key, queue, me)) is not None:
                 try:
                     Context().run(job, started)
+                except SimulatedCrash:
+                    pass
                 except BaseException:  # even SystemExit: the next job needs this thread
                     logger.exception("a background job failed")
         finally:

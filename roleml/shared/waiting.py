@@ -32,6 +32,10 @@ _AroundWaits = Callable[[Pause], contextlib.AbstractContextManager[None]]
 _around_waits: _AroundWaits | None = None
 
 
+class SimulatedCrash(BaseException):
+    """Raised where a thread of a crashed actor waits, with a virtual clock. It unwinds that thread."""
+
+
 def use_virtual_clock(around_waits: _AroundWaits) -> None:
     """Record that the clock of this process is virtual: see `roleml.virtual`."""
     global _around_waits

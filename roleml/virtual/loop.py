@@ -87,6 +87,8 @@ class Loop:
         self.free_turns = math.inf
         #: tests of what the loop cannot see, made before each jump; the first success calls the value
         self.conditions: dict[Callable[[], object], Callable[[], object]] = {}
+        #: called while all threads wait; returns true if it has let one of them run
+        self.before_jump: Callable[[], bool] = lambda: False
         self._ready: list[tuple[float, int, Watcher]] = []
         self._timers: list[tuple[float, int, Watcher]] = []
         self._numbers = itertools.count()
@@ -118,6 +120,8 @@ class Loop:
             if self.conditions and not ready:
                 for test in [each for each in self.conditions if each()]:
                     self.conditions.pop(test)()
+            if not ready and self.before_jump():
+                continue
             if not ready and not self._jump():
                 self.supervisor.all_wait()
                 continue

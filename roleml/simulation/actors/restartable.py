@@ -105,6 +105,12 @@ class SimulatedProcess:
         self._outages_until_s = 0.0
         #: the reports of the processes before the current one, if anything had failed in them
         self._earlier_failures: list[FailureReport] = []
+        self._end_threads_at_kill: Callable[[Actor], None] = lambda actor: None  # real threads cannot be ended
+        if device.crashes and is_clock_virtual():
+            from roleml.simulation.actors import crashed_threads  # it needs the extra
+
+            crashed_threads.prepare_for_crashes()
+            self._end_threads_at_kill = crashed_threads.end_threads_at_kill
         self.actor = self._build_actor(config)
 
     @property
@@ -222,6 +228,7 @@ class SimulatedProcess:
         if self._transport is not None:
             self._transport.crash()
         roles = list(self.actor.roles)
+        self._end_threads_at_kill(self.actor)
         self.actor.kill()
         begin_s, _ = self.device.running.interval(time_s)
         self._schedule(begin_s, self._restart)
@@ -276,9 +283,7 @@ class SimulatedProcess:
         else:
             actor.pace_with(partial(self._run_handler, actor))
         actor.when_returned(partial(self._report_end_of_run, actor))
-        actor.when_emitted(
-            lambda role, *event: self._record_metrics_event(RoleInstanceID(config["name"], role), *event)
-        )
+        actor.when_emitted(partial(self._record_metrics_event, actor))
         if builder.allow_pickle is None:  # only the embedded broker allows them by default
             when_pickled(actor, PickleWarnings())
         return actor
@@ -328,12 +333,12 @@ class SimulatedProcess:
         self._transport = SimulatedTransport(transport, self.device, self._timeline)
         return self._transport
 
-    def _record_metrics_event(self, source: RoleInstanceID, channel: str, message: Message) -> None:
-        """Record an event that a role has emitted, if it carries metrics."""
-        if channel != METRICS:
+    def _record_metrics_event(self, actor: Actor, role: str, channel: str, message: Message) -> None:
+        """Record an event that a role has emitted, if it carries metrics and its actor has not crashed."""
+        if channel != METRICS or actor.killed:
             return
         try:
-            entry = Entry.of_event(source, as_message(message).args)
+            entry = Entry.of_event(RoleInstanceID(actor.profile.name, role), as_message(message).args)
         except (KeyError, TypeError, ValueError):  # a role's own event with the same name
             return
         self._add_entry(entry)

@@ -100,10 +100,12 @@ class Timeline:
             self._pauses[over] = None
         if cancellation is not None:
             cancellation.when_cancelled(over.set)
-        with waiting():
-            over.wait(min(seconds, threading.TIMEOUT_MAX))
-        with self._condition:
-            del self._pauses[over]
+        try:
+            with waiting():
+                over.wait(min(seconds, threading.TIMEOUT_MAX))
+        finally:
+            with self._condition:
+                del self._pauses[over]
 
     def await_restart(self, actor: str) -> bool:
         """Wait until a crashed actor continues from its checkpoint. Return False if it never will."""
