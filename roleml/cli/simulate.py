@@ -20,17 +20,13 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.simulation import Experiment
 
-
-#: After a signal, the process ends if one step of its stop takes this long. Handlers get 8 s at most.
-STOP_STEP_S = 12.0
-
 DESCRIPTION = """\
 Run a complete application on this machine: start all actors of a run configuration, deploy their roles, and
 carry out the commands. All actors share one process, so breakpoints work. With --processes, each actor has
 its own process, and they need a RabbitMQ broker. CONFIG can also be a list of actors with their roles, as for
 'roleml batch'; it runs until run() of all Runnable roles has returned. Each run is recorded, by default in
 a new folder in runs/. After Ctrl-C or SIGTERM, an actor that does not stop within 12 s ends the command;
-workers get 30 s."""
+workers get 30 s. --stop-timeout changes these limits."""
 
 EXIT_CODES = """\
 exit codes: 0 success; 1 a command, a role or an actor failed; 2 usage or configuration error; 3 the broker
@@ -111,6 +107,13 @@ def register(commands: Any) -> None:
         "else cpu)",
     )
     add("--processes", action="store_true", help="run each actor in its own process; needs a RabbitMQ broker")
+    add(
+        "--stop-timeout",
+        type=positive,
+        metavar="SECONDS",
+        help="time for handlers to finish when the actors stop, also after Ctrl-C or SIGTERM; 4 s later, the "
+        "command saves the elements and exits (default: 8, but handlers are not awaited after a signal)",
+    )
     add_recording(parser)
     add_tracking(parser)
     add_checkpoints(parser)
@@ -144,7 +147,8 @@ def add_strict(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--strict",
         action="store_true",
-        help="fail a run in which an event handler, a member handler or an unread task has failed",
+        help="fail a run in which an event handler, a member handler or an unread task has failed, and end "
+        "it as soon as a role's run() fails",
     )
 
 
@@ -213,11 +217,13 @@ def _resume_advice(experiment: Experiment) -> str:
 def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     """Run an experiment, show its progress, report and result, and return the exit code."""
     from roleml.cli.simulate_front_end import CommandFrontEnd
+    from roleml.core.executions import STOP_MARGIN_S, STOP_TIMEOUT_S
     from roleml.runs.folder import PAGE
 
     broker, hint = _broker(arguments.broker)
     if arguments.may_end_process:
-        stop_limit.limit_s = STOP_STEP_S
+        stop_timeout_s = getattr(arguments, "stop_timeout", None) or STOP_TIMEOUT_S
+        stop_limit.limit_s = stop_timeout_s + STOP_MARGIN_S  # for each step of the stop
         if experiment.workers == 1 and not experiment.has_auto_workers:  # a thread would forbid their forks
             stop_limit.watch()
     with StopSignals() as signals:

@@ -11,6 +11,8 @@ from roleml.shared.deadline import Deadline
 
 #: Time for executions to finish when an actor stops. Docker kills a process that takes 10 s to end.
 STOP_TIMEOUT_S = 8.0
+#: After that time, a simulation has this much for the rest of an actor's stop. Then its process ends.
+STOP_MARGIN_S = 4.0
 
 
 class Executions(ABC):

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.lifecycle import begin_run
 from roleml.experiments.outcome import Outcome
@@ -87,6 +88,7 @@ def launch(
     on_progress: OnProgress | None,
     say: Callable[[str], object],
     strict: bool = False,
+    stop_timeout_s: float | None = None,
 ) -> Outcome:
     """Simulate an experiment; with `processes`, each actor has its own. See `simulation.run` for errors.
 
@@ -99,7 +101,14 @@ def launch(
         actors_at_broker = [(config, broker) for config in experiment.complete_configs().values()]
     with RunTasks(actors_at_broker, say):
         if processes:
-            return run_apart(experiment, broker or "embedded://", run, on_progress, strict=strict)
+            return run_apart(
+                experiment,
+                broker or "embedded://",
+                run,
+                on_progress,
+                strict=strict,
+                stop_timeout_s=stop_timeout_s or STOP_TIMEOUT_S,
+            )
         return entry_point.run(
             experiment,
             broker=broker or None,
@@ -107,4 +116,5 @@ def launch(
             on_progress=on_progress,
             keep_metrics=False,
             strict=strict,
+            stop_timeout_s=stop_timeout_s,
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import math
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -48,6 +49,7 @@ def run(
     keep_metrics: bool = True,
     verbose: bool = False,
     strict: bool = False,
+    stop_timeout_s: float | None = None,
 ) -> Outcome:
     """Run an experiment in this process and its workers, and stop all actors.
 
@@ -64,9 +66,13 @@ def run(
     With `clock: virtual`, all actors run in one new process.
 
     The outcome's ``failures`` are those that no caller has got, such as the error of an event handler. With
-    ``strict``, they fail the run at its end.
+    ``strict``, they fail the run at its end, and a failed ``run()`` ends it immediately.
+
+    ``stop_timeout_s`` is the time for handlers to finish when the actors stop. By default, they get 8 s, and
+    almost none after a failure or an interruption.
 
     Raises:
+        ValueError: ``stop_timeout_s`` is not a finite time above 0.
         ConfigError: there are errors in the configuration, or in a file or class that it names.
         CommandError, CheckpointError: see `begin_run`.
         RunEndedError: ``run()`` of a role raised an error, or a ``strict`` run has failures.
@@ -75,6 +81,8 @@ def run(
         OSError: a worker process cannot be created, or the record or an element cannot be written.
         Exception: the error of a command.
     """
+    if stop_timeout_s is not None and not 0 < stop_timeout_s < math.inf:
+        raise ValueError(f"stop_timeout_s must be a finite time above 0, not {stop_timeout_s}")
     if workers is not None:
         experiment = experiment.changed(workers=workers)
     require_closed(experiment)
@@ -88,6 +96,7 @@ def run(
         keep_metrics=keep_metrics,
         verbose=verbose,
         strict=strict,
+        stop_timeout_s=stop_timeout_s,
     )
     return as_run(experiment, record, simulate)
 
@@ -101,6 +110,7 @@ def _simulate(
     keep_metrics: bool,
     verbose: bool,
     strict: bool,
+    stop_timeout_s: float | None,
 ) -> Outcome:
     """Choose logging, display and workers for a validated experiment, and run its actors on its clock."""
     if broker is None and record is None:
@@ -109,21 +119,43 @@ def _simulate(
         experiment = experiment.with_defaults(log_console_level="WARNING" if on_progress else "CRITICAL")
     on_progress = on_progress or progress_in_notebook()
     if experiment.clock == "virtual":
-        outcome = run_virtually(experiment, record, on_progress=on_progress, keep_metrics=keep_metrics)
+        outcome = run_virtually(
+            experiment,
+            record,
+            on_progress=on_progress,
+            keep_metrics=keep_metrics,
+            strict=strict,
+            stop_timeout_s=stop_timeout_s,
+        )
     else:
         written = Record(record, on_progress=on_progress)
-        outcome = _run_in_real_time(experiment, written, broker, keep_metrics=keep_metrics, strict=strict)
+        outcome = _run_in_real_time(
+            experiment,
+            written,
+            broker,
+            keep_metrics=keep_metrics,
+            strict=strict,
+            stop_timeout_s=stop_timeout_s,
+        )
     if strict:
         require_no_failures(outcome.failures)
     return outcome
 
 
 def _run_in_real_time(
-    experiment: Experiment, record: Record, broker: str | None, *, keep_metrics: bool, strict: bool
+    experiment: Experiment,
+    record: Record,
+    broker: str | None,
+    *,
+    keep_metrics: bool,
+    strict: bool,
+    stop_timeout_s: float | None,
 ) -> Outcome:
     """Choose the number of workers, and run the actors in them and in this process."""
     experiment, why_one_worker = resolve_auto_workers(experiment)
-    outcome = execute(experiment, record, broker, keep_metrics=keep_metrics, strict=strict)
+    outcome = execute(
+        experiment, record, broker, keep_metrics=keep_metrics, strict=strict, stop_timeout_s=stop_timeout_s
+    )
     if experiment.footprint.params_bytes >= LARGE_BYTES:
         gc.collect()  # the stopped actors refer to each other, and to their models
         return_freed_memory()

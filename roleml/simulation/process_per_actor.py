@@ -48,6 +48,7 @@ def run_apart(
     on_progress: OnProgress | None = None,
     *,
     strict: bool = False,
+    stop_timeout_s: float = STOP_TIMEOUT_S,
 ) -> Outcome:
     """Run an experiment over a broker that connects processes, and stop all processes at the end.
 
@@ -59,7 +60,13 @@ def run_apart(
         Exception: the errors of `roleml.simulation.entry_point.run`.
     """
     require_separable(experiment)
-    execute = partial(execute_in_processes, broker=broker, on_progress=on_progress, strict=strict)
+    execute = partial(
+        execute_in_processes,
+        broker=broker,
+        on_progress=on_progress,
+        strict=strict,
+        stop_timeout_s=stop_timeout_s,
+    )
     return as_run(experiment, record, execute)
 
 
@@ -110,6 +117,7 @@ def execute_in_processes(
     on_progress: OnProgress | None,
     report: Callable[[str], object] = lambda line: sys.stderr.write(f"{line}\n"),
     strict: bool = False,
+    stop_timeout_s: float = STOP_TIMEOUT_S,
 ) -> Outcome:
     """Run each actor of a prepared experiment in its own process, and the actor `conductor` in this one.
 
@@ -120,6 +128,7 @@ def execute_in_processes(
         record: the folder in which the run is recorded, if any.
         report: gets a line for each process that ends.
         strict: see `roleml.simulation.run`.
+        stop_timeout_s: the time for each actor's handlers to finish when it stops.
 
     Raises:
         EndedTooEarlyError: one of the actors could not start.
@@ -163,7 +172,9 @@ def execute_in_processes(
         _one_thread_in_children(),
         importing_from(experiment.sources),
         ExitStack() as stack,
-        running_apart(specs, CONDUCTOR, broker, report, start_recording) as actors,
+        running_apart(
+            specs, CONDUCTOR, broker, report, start_recording, stop_timeout_s=stop_timeout_s
+        ) as actors,
     ):
         actor = actors[CONDUCTOR]
         conductor = cast(Conductor, actor.roles[CONDUCTOR])

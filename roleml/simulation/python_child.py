@@ -14,6 +14,7 @@ from contextlib import ExitStack, suppress
 from multiprocessing.connection import Pipe
 from typing import NoReturn
 
+from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.shared.children import Child, Children
 from roleml.shared.signals import signal_name
 from roleml.shared.system_errors import explain
@@ -23,6 +24,11 @@ from roleml.simulation import forking
 STOP_AFTER_FAILURE_S = 30.0
 #: The time for a child to end after its actors have stopped.
 EXIT_S = 5.0
+
+
+def child_stop_limit_s(stop_timeout_s: float | None) -> float:
+    """Return `STOP_AFTER_FAILURE_S`, extended by the extra time that a `stop_timeout_s` gives the actors."""
+    return STOP_AFTER_FAILURE_S + max(0.0, (stop_timeout_s or STOP_TIMEOUT_S) - STOP_TIMEOUT_S)
 
 
 class PythonChild:

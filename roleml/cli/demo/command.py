@@ -95,6 +95,7 @@ def _simulate(
 ) -> Outcome:
     """Let the simulation run the actors. Return its outcome, with the last round's metrics as the result."""
     from roleml.cli.demo.report import read_rounds
+    from roleml.core.executions import STOP_TIMEOUT_S
     from roleml.library.recorder.record import Record
     from roleml.simulation.main_process.execution import execute
     from roleml.simulation.process_per_actor import execute_in_processes
@@ -104,7 +105,7 @@ def _simulate(
         outcome = execute_in_processes(experiment, folder, broker=broker, on_progress=on_progress, report=say)
     else:
         run_record = Record(folder, on_progress=on_progress)
-        outcome = execute(experiment, run_record, broker, keep_metrics=False, stop_gracefully=True)
+        outcome = execute(experiment, run_record, broker, keep_metrics=False, stop_timeout_s=STOP_TIMEOUT_S)
     records = read_rounds(folder)
     result = {"accuracy": records[-1].accuracy, "loss": records[-1].loss}
     return replace(outcome, result=result, seconds=sum(record.seconds for record in records))

@@ -105,7 +105,9 @@ class SimulatedProcess:
         self._outages_until_s = 0.0
         #: the reports of the processes before the current one, if anything had failed in them
         self._earlier_failures: list[FailureReport] = []
-        self._end_threads_at_kill: Callable[[Actor], None] = lambda actor: None  # real threads cannot be ended
+        self._end_threads_at_kill: Callable[[Actor], None] = lambda actor: (
+            None
+        )  # real threads cannot be ended
         if device.crashes and is_clock_virtual():
             from roleml.simulation.actors import crashed_threads  # it needs the extra
 

@@ -44,6 +44,7 @@ from roleml.simulation.actors.host import FailuresSoFar, Host, Stopped
 from roleml.simulation.groups.choice import choose_groups
 from roleml.simulation.groups.trainer import ROLE
 from roleml.simulation.memory import is_plenty_for, plan_clients_at_once, refuse_workers
+from roleml.simulation.python_child import child_stop_limit_s
 from roleml.simulation.simulated_devices.device import warn_of_unmatched, warn_of_unused
 from roleml.simulation.worker_processes.handles import Answer, BaseWorker, Worker, WorkerEndedError
 from roleml.simulation.worker_processes.placement import divide_among_workers
@@ -79,7 +80,7 @@ class Hosts:
     """A context manager that creates all actors of an experiment, and stops them on exit.
 
     It fills the `record`, and finishes it on exit. Without `keep_metrics`, :meth:`metrics` returns nothing.
-    With `stop_gracefully`, handlers have the usual time to finish even after a failure or an interruption.
+    With a `stop_timeout_s`, handlers have that time to finish, even after a failure or an interruption.
     The exit raises OSError if an element, such as the model, cannot be written to its destination.
     With `strict`, it raises RunEndedError if a worker cannot tell its :meth:`failures`.
     """
@@ -92,12 +93,12 @@ class Hosts:
         record: Record | None = None,
         *,
         keep_metrics: bool = True,
-        stop_gracefully: bool = False,
+        stop_timeout_s: float | None = None,
         strict: bool = False,
     ) -> None:
         """Decide which process hosts each actor. Nothing is started or built yet."""
         self._is_strict = strict
-        self._stop_gracefully = stop_gracefully
+        self._stop_timeout_s = stop_timeout_s
         self._record = record or Record(None)
         self._keep_metrics = keep_metrics
         self._experiment = experiment
@@ -107,6 +108,8 @@ class Hosts:
         self._stack = ExitStack()
         #: actor, role and error of each `Runnable` role whose `run()` has ended
         self.returned: queue.SimpleQueue[tuple[str, str, BaseException | None]] = queue.SimpleQueue()
+        #: a sentence for each `run()` that has failed
+        self.failed_runs: list[str] = []
         self._lost: Future[Any] = Future()
         #: by worker, or None for this process: its state after the stop, or else the last one that is known
         self._stopped: dict[BaseWorker | None, Stopped] = {}
@@ -477,7 +480,7 @@ class Hosts:
     def _stop_all(self, *, failed: bool) -> None:
         """Stop all actors and workers. If the run has `failed`, running handlers get almost no time."""
         self._rescue.is_running = False
-        timeout_s = BROKEN_OFF_S if failed and not self._stop_gracefully else STOP_TIMEOUT_S
+        timeout_s = self._stop_timeout_s or (BROKEN_OFF_S if failed else STOP_TIMEOUT_S)
         if failed and self._experiment.clock == "virtual":
             timeout_s = 0.0  # computing takes no time, so all remaining rounds would fit into any other
         with self._stack as steps:  # in reverse order; each runs even if the one before was interrupted
@@ -490,18 +493,25 @@ class Hosts:
     def _await_stop(self, worker: BaseWorker, answer: Answer, *, failed: bool) -> None:
         """Wait until a worker has stopped, and keep its last warnings and its list of unsaved elements."""
         with stop_limit.paused() if failed else nullcontext():  # after a failure, it has its own limit
-            stopped = worker.stop(answer, failed=failed)
+            stopped = worker.stop(answer, failed=failed, limit_s=child_stop_limit_s(self._stop_timeout_s))
         if stopped is not None:
             self._stopped[worker] = stopped
 
     def _report_end_of_run(self, name: str, role: str, error: BaseException | None) -> None:
         """Put the news that `run()` of a role has ended into the queue `returned`."""
+        if error is not None:
+            self.failed_runs.append(describe_failed_run(name, role, error))
         self.returned.put((name, role, error))
 
     def _fail_run(self, error: WorkerEndedError) -> None:
         """Make :meth:`watch` raise the error of a lost worker. Only the first error counts."""
         with suppress(InvalidStateError):  # several threads report it
             self._lost.set_exception(error)
+
+
+def describe_failed_run(actor: str, role: str, error: BaseException) -> str:
+    """Return a sentence about the error of a role's `run()`."""
+    return f"run() of {actor}/{role} failed: {type(error).__name__}: {error}"
 
 
 def _warn_of_unused_stack(experiment: Experiment, objection: str) -> None:

@@ -26,9 +26,14 @@ from roleml.shared.executors import shared_pool
 from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.waiting import take
-from roleml.simulation.main_process.all_hosts import Hosts
+from roleml.simulation.main_process.all_hosts import Hosts, describe_failed_run
 
 logger = logging.getLogger("roleml.simulation")
+
+_WAITS_AFTER_FAILURE = (
+    "%s/%s has failed with %s: %s; the run waits for the other roles, and then fails. With --strict, it ends "
+    "immediately"
+)
 
 
 def execute(
@@ -38,7 +43,7 @@ def execute(
     *,
     keep_metrics: bool,
     on_hosts: Callable[[Hosts], object] = lambda hosts: None,
-    stop_gracefully: bool = False,
+    stop_timeout_s: float | None = None,
     strict: bool = False,
 ) -> Outcome:
     """Build, run and stop the actors of a validated experiment, and return the outcome.
@@ -58,7 +63,7 @@ def execute(
             url,
             written,
             keep_metrics=keep_metrics,
-            stop_gracefully=stop_gracefully,
+            stop_timeout_s=stop_timeout_s,
             strict=strict,
         ) as hosts,
         ExitStack() as before_cleanup,
@@ -93,7 +98,7 @@ def execute(
                 )
             )
         else:
-            outcome = hosts.watch(lambda: run_until_returned(hosts, hosts.begin, hosts.sent))
+            outcome = hosts.watch(lambda: run_until_returned(hosts, hosts.begin, hosts.sent, strict=strict))
         entries = sorted(hosts.metrics(), key=lambda entry: entry.time)
         rows = [entry.to_row() for entry in entries]
     return replace(
@@ -142,13 +147,13 @@ class _RestoredProcessState(AbstractContextManager[None]):
                 _RestoredProcessState._before.close()
 
 
-def run_until_returned(hosts: Hosts, begin: Callable[[], object], end: Callable[[], Sent]) -> Outcome:
+def run_until_returned(
+    hosts: Hosts, begin: Callable[[], object], end: Callable[[], Sent], *, strict: bool = False
+) -> Outcome:
     """Run an experiment without a Conductor: start its actors, and wait for ``run()`` of all roles.
 
-    `begin` is called before the start, and `end` returns the traffic for the outcome. A failed role raises
-    RunEndedError at the end.
-
-    If one role fails, the others continue.
+    `begin` is called before the start, and `end` returns the traffic for the outcome. If a role fails, the
+    others continue, unless the run is `strict`. It then raises RunEndedError.
     """
     roles = hosts.roles()
     running = {(name, role) for name, own in roles.items() for role, runs in own.items() if runs}
@@ -163,10 +168,14 @@ def run_until_returned(hosts: Hosts, begin: Callable[[], object], end: Callable[
         name, role, error = take(hosts.returned)
         running.discard((name, role))
         if error is not None and failure is None:
-            failure = f"{name}/{role}", error
+            failure = describe_failed_run(name, role, error), error
+            if strict:
+                break
+            if running:
+                logger.warning(_WAITS_AFTER_FAILURE, name, role, type(error).__name__, error)
     if failure is not None:
-        who, error = failure
-        raise RunEndedError(f"run() of {who} failed: {type(error).__name__}: {error}") from error
+        text, error = failure
+        raise RunEndedError(text) from error
     seconds = time.monotonic() - began_s
     messages, nbytes = end()
     return Outcome(None, seconds, len(roles), sum(map(len, roles.values())), nbytes, messages)

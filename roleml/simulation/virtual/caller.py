@@ -34,7 +34,7 @@ from roleml.shared.interruptions import Interruptions
 from roleml.shared.named import Named
 from roleml.shared.posix import require_posix
 from roleml.shared.usage import CommandError
-from roleml.simulation.python_child import STOP_AFTER_FAILURE_S, PythonChild, describe_exit
+from roleml.simulation.python_child import PythonChild, child_stop_limit_s, describe_exit
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.worker_processes.handles import WorkerEndedError
 
@@ -88,7 +88,13 @@ def _real_time_feature(experiment: Experiment, broker: str | None) -> str:
 
 
 def run_virtually(
-    experiment: Experiment, record: Path | None, *, on_progress: OnProgress | None, keep_metrics: bool
+    experiment: Experiment,
+    record: Path | None,
+    *,
+    on_progress: OnProgress | None,
+    keep_metrics: bool,
+    strict: bool,
+    stop_timeout_s: float | None,
 ) -> Outcome:
     """Run the actors of an experiment in a new process. Raises the errors of `simulation.run`."""
     from roleml.simulation.virtual.copies import Copies  # it needs the extra
@@ -104,10 +110,12 @@ def run_virtually(
             resumes,
             told_warnings(),
             changed_torch_settings(),
+            strict,
+            stop_timeout_s,
         )
         pickled = _pickle_setup(setup, copies)
         process = PythonChild("the run")
-        stack.callback(process.stop, STOP_AFTER_FAILURE_S)
+        stack.callback(process.stop, child_stop_limit_s(stop_timeout_s))
         process.spawn(_COMMAND, _child_environment())
         (connection,) = process.sockets
         control = ObjectSocket(connection)

@@ -22,6 +22,8 @@ class Setup(NamedTuple):
     told: list[str]
     #: see `changed_torch_settings`
     torch_settings: dict[str, Any]
+    strict: bool
+    stop_timeout_s: float | None
 
 
 class News(Enum):

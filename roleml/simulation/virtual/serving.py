@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.actor import rng_state
+from roleml.core.executions import STOP_MARGIN_S
 from roleml.experiments.outcome import Outcome
 from roleml.library.data.common.shown_warnings import not_warning
 from roleml.library.models.torch.settings import apply_torch_settings
@@ -73,6 +74,8 @@ def _run_experiment(setup: Setup, world: World, supervisor: Supervisor, control:
         start_s = _last_time_s(setup.record)
     world.begin(start_s, seed, names=names, secrets=experiment.seeded_noise)
     supervisor.max_busy_s = experiment.max_busy_s
+    if setup.stop_timeout_s is not None:
+        supervisor.halt_s = setup.stop_timeout_s + STOP_MARGIN_S
     refuse_outside()
 
     def show(progress: Progress) -> None:
@@ -86,7 +89,14 @@ def _run_experiment(setup: Setup, world: World, supervisor: Supervisor, control:
         record.tracker.warn(NO_PRIVACY)
         print(f"warning: {NO_PRIVACY}", file=sys.stderr)  # noqa: T201  # no level of the log may hide it
     with not_warning(setup.told):
-        outcome = execute(experiment, record, keep_metrics=setup.keep_metrics, on_hosts=supervisor.follow)
+        outcome = execute(
+            experiment,
+            record,
+            keep_metrics=setup.keep_metrics,
+            on_hosts=supervisor.follow,
+            stop_timeout_s=setup.stop_timeout_s,
+            strict=setup.strict,
+        )
     warnings = [NO_PRIVACY, *outcome.warnings] if experiment.seeded_noise else outcome.warnings
     return replace(outcome, real_seconds=world.real_s() - record.began_s, warnings=warnings)
 

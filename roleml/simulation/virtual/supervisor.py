@@ -17,12 +17,13 @@ from types import FrameType
 import gevent
 from gevent.exceptions import BlockingSwitchOutError
 
+from roleml.core.executions import STOP_MARGIN_S, STOP_TIMEOUT_S
 from roleml.core.logs import warn_once
 from roleml.shared.forks import handle_signal
 from roleml.shared.stop_limit import stop_limit
 from roleml.shared.units import duration
 from roleml.simulation.main_process.all_hosts import Hosts
-from roleml.simulation.virtual.waits import describe_turn, describe_waits
+from roleml.simulation.virtual.waits import MOST_WAITS, describe_turn, describe_waits
 from roleml.virtual.errors import DeadlockError, VirtualClockError
 from roleml.virtual.loop import TURN_S
 from roleml.virtual.watchdog import Stall, watch
@@ -34,8 +35,6 @@ logger = logging.getLogger("roleml.simulation")
 LONG_TURN_S = 60.0
 #: After a halt, the real time in which long turns may still end. Further handlers may be in endless loops.
 LAST_TURN_S = 3.0
-#: After a halt, the real time after which the process ends. The time for writing results does not count.
-HALT_S = 12.0
 #: The numbers of turns at one moment that take no time: a base, and more for each actor.
 FREE_TURNS = 20_000
 FREE_TURNS_EACH = 200
@@ -77,6 +76,8 @@ class Supervisor:
         self.world = world
         self._loop = world.loop
         self.max_busy_s = math.inf
+        #: After a halt, the real time until the process ends. The time for writing results does not count.
+        self.halt_s = STOP_TIMEOUT_S + STOP_MARGIN_S
         self._main = gevent.getcurrent()
         self._hosts: Hosts | None = None
         self._jobs: list[_RepeatedJob] = []
@@ -164,8 +165,10 @@ class Supervisor:
             )
 
     def _deadlock_error(self, finding: str) -> DeadlockError:
-        """Return an error with the `finding`, the simulated time, and what each thread waits for."""
-        lines = describe_waits(self._hosts)
+        """Return an error with the `finding`, the simulated time, each failed `run()`, and the threads' waits."""
+        failed_runs = [] if self._hosts is None else self._hosts.failed_runs
+        lines = [f"earlier, {text}" for text in failed_runs[:MOST_WAITS]]
+        lines += describe_waits(self._hosts)
         return DeadlockError(
             "\n  ".join([f"the run is stuck at {duration(self._loop.now())}: {finding}", *lines])
         )
@@ -191,7 +194,7 @@ class Supervisor:
 
     def _end_if_stuck(self, stall: Stall, frame: FrameType | None) -> None:
         """Report an error and exit, if a halt takes too long, or the watchdog cannot interrupt a thread."""
-        if stall.halted_s > HALT_S:
+        if stall.halted_s > self.halt_s:
             error = self._error
         elif stall.blocked_s > self.max_busy_s + LAST_TURN_S:
             error = self._error or _blocked_error(stall, frame)

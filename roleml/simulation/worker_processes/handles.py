@@ -117,7 +117,7 @@ class BaseWorker(ABC):
         return answer
 
     @abstractmethod
-    def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
+    def stop(self, stopped: Answer, *, failed: bool, limit_s: float = STOP_AFTER_FAILURE_S) -> Stopped | None:
         """Wait until the host has stopped, and end the process. `stopped` is the answer to that call.
 
         Return its value, or None if the process has ended without it.
@@ -185,15 +185,15 @@ class Worker(BaseWorker):
                 self._connect(ObjectSocket(control), surroundings, setup)
             on_error.pop_all()
 
-    def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
+    def stop(self, stopped: Answer, *, failed: bool, limit_s: float = STOP_AFTER_FAILURE_S) -> Stopped | None:
         """Wait for the worker's reply `stopped` to the request to stop, and end its process.
 
-        Return the reply, or None if none came. If the run has `failed`, wait at most `STOP_AFTER_FAILURE_S`,
+        Return the reply, or None if none came. If the run has `failed`, wait at most `limit_s`,
         and only `EXIT_S` for a worker that is still busy with an earlier call, such as building its actors.
         """
         value: Stopped | None = None
         try:
-            value = self._await_stop_after_failure(stopped) if failed else stopped.get()
+            value = self._await_stop_after_failure(stopped, limit_s) if failed else stopped.get()
             self._process.wait()
         except queue.Empty:
             logger.warning("%s is killed: it does not stop", self._title)
@@ -206,13 +206,13 @@ class Worker(BaseWorker):
             self._gateway.close()
         return value
 
-    def _await_stop_after_failure(self, stopped: Answer) -> Any:
+    def _await_stop_after_failure(self, stopped: Answer, limit_s: float) -> Any:
         try:
             return stopped.get_by(EXIT_S)
         except queue.Empty:
             if any(each is not stopped for each in list(self._answers.values())):
                 raise
-        return stopped.get_by(STOP_AFTER_FAILURE_S)
+        return stopped.get_by(limit_s)
 
     def _describe_loss(self) -> str:
         """Wait for the exit code of the process, and return an error message that explains it."""

@@ -124,15 +124,15 @@ class RemoteWorker(BaseWorker):
         """Treat the worker as lost, even if it is still at the broker."""
         self._control.close()
 
-    def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
+    def stop(self, stopped: Answer, *, failed: bool, limit_s: float = STOP_AFTER_FAILURE_S) -> Stopped | None:
         """Wait for the worker's reply `stopped` to the request to stop, and disconnect.
 
-        Return the reply, or None if none came. If the run has `failed`, wait at most `STOP_AFTER_FAILURE_S`.
+        Return the reply, or None if none came. If the run has `failed`, wait at most `limit_s`.
         """
         value: Stopped | None = None
         try:
             with suppress(queue.Empty, WorkerEndedError):  # it ends by itself when this process leaves
-                value = stopped.get_by(STOP_AFTER_FAILURE_S) if failed else stopped.get()
+                value = stopped.get_by(limit_s) if failed else stopped.get()
         finally:
             self._control.close()
             self._listener.join()

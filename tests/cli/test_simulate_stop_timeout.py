@@ -1,0 +1,96 @@
+"""`roleml simulate --stop-timeout`."""
+
+from __future__ import annotations
+
+import json
+import signal
+from pathlib import Path
+
+import pytest
+
+from roleml.cli.main import main, parser
+from roleml.simulation import Experiment, run
+from roleml.simulation.python_child import child_stop_limit_s
+from tests.hosting.test_stops import Command
+from tests.programs import Program
+
+APPLICATION = """
+import threading
+import time
+
+import roleml.essentials as rml
+
+class Uploader(rml.Role, rml.Runnable):
+    def __init__(self):
+        super().__init__()
+        self.stopped = threading.Event()
+
+    def run(self):
+        print("running", flush=True)
+        self.stopped.wait()
+        time.sleep(1.5)
+        print("uploaded", flush=True)
+
+    def stop(self):
+        self.stopped.set()
+
+class Leaver(rml.Role, rml.Runnable):
+    @rml.Task(expand=True)
+    def upload(self, _):
+        time.sleep(20)
+        print("uploaded", flush=True)
+
+    def run(self):
+        self.call_task(self.id, "upload")
+        time.sleep(1)
+"""
+
+
+def write_application(folder, role):
+    (folder / "uploads.py").write_text(APPLICATION)
+    (folder / "app.yaml").write_text(json.dumps({"profiles": [{"name": "a", "roles": {"own": role}}]}))
+
+
+@pytest.mark.parametrize(("flags", "is_finished"), [([], False), (["--stop-timeout", "30"], True)])
+def test_handlers_get_that_time_at_the_end_of_a_run(tmp_path, monkeypatch, capsys, flags, is_finished):
+    monkeypatch.chdir(tmp_path)
+    write_application(tmp_path, "uploads.Leaver")
+    assert main(["simulate", "app.yaml", "-q", "--clock", "virtual", *flags]) == 0
+    assert ("uploaded" in capsys.readouterr().out) is is_finished
+
+
+@pytest.mark.posix
+@pytest.mark.cold_starts
+def test_a_role_gets_that_time_after_a_signal(tmp_path):
+    write_application(tmp_path, "uploads.Uploader")
+    with Program(tmp_path, "roleml", "simulate", "app.yaml", "-q", "--stop-timeout", "60") as program:
+        program.line_with("running")
+        program.terminate()
+        assert program.end() == 143
+    assert "uploaded" in program.text
+
+
+@pytest.mark.posix
+@pytest.mark.cold_starts
+def test_the_elements_are_saved_four_seconds_later_if_a_stop_hangs(tmp_path):
+    with Command(tmp_path, "simulate", "stop", more=["--stop-timeout", "0.5"]) as command:
+        command.wait_for_stall()
+        assert command.end_by(signal.SIGTERM) == 143
+    assert "still running 4.5 s after SIGTERM: saving the elements" in command.output
+    assert [file.read_text() for file in tmp_path.rglob("result.txt")] == ["['the result']"]
+
+
+@pytest.mark.parametrize(("stop_timeout_s", "limit_s"), [(None, 30), (1, 30), (60, 82)])
+def test_workers_are_not_killed_before_their_actors_have_had_that_time(stop_timeout_s, limit_s):
+    assert child_stop_limit_s(stop_timeout_s) == limit_s
+
+
+@pytest.mark.parametrize("seconds", [0, -1, float("inf"), float("nan")])
+def test_the_time_must_be_finite_and_positive(seconds):
+    with pytest.raises(ValueError, match="stop_timeout_s must be a finite time above 0"):
+        run(Experiment(Path("app.yaml"), {}), stop_timeout_s=seconds)
+
+
+def test_the_flag_leaves_the_abbreviations_of_others_alone():
+    options = parser().parse_args(["simulate", "app.yaml", "--str", "--stac", "2", "--sto", "3"])
+    assert (options.strict, options.stack, options.stop_timeout) == (True, 2, 3)
