@@ -38,7 +38,10 @@ def url(broker_url: str) -> str:
 
 
 class TestRabbitTransport(TransportContract, StoredTasksContract):
-    pass
+    def crash(self, peer: Peer) -> None:
+        """End a process that does not requeue its tasks, so that the broker has to."""
+        peer.transport._inbound.tasks.give_back = peer.transport._ledger.give_up
+        super().crash(peer)
 
 
 def test_a_request_that_arrives_while_its_actor_starts_is_answered(

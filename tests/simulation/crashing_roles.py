@@ -1,0 +1,189 @@
+"""Roles whose simulated devices crash. They write what they do to the file `diary` in the working folder."""
+
+from __future__ import annotations
+
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import numpy as np
+
+import roleml.essentials as rml
+
+CENTER = rml.RoleInstanceID("center", "center")
+#: all simulated processes share it, like a lock of a library
+LOCK = threading.Lock()
+
+
+def write(*words):
+    with Path("diary").open("a", encoding="utf-8") as file:
+        print(*words, file=file)
+
+
+def write_with_time(what):
+    write(what, f"{time.monotonic():g}")
+
+
+def tick(what):
+    """Write a line in each of the next five seconds."""
+    for _ in range(5):
+        time.sleep(1)
+        write_with_time(what)
+
+
+class Script(rml.Role, rml.Runnable):
+    """A role whose `run()` is one of its methods."""
+
+    metrics = rml.Metrics()
+    news = rml.Event()
+
+    def __init__(self, does):
+        super().__init__()
+        self.does = does
+        self.stopped = threading.Event()
+
+    def run(self):
+        getattr(self, self.does)()
+
+    def stop(self):
+        self.stopped.set()
+
+    def returns(self):
+        pass
+
+    def idles(self):
+        time.sleep(20)
+
+    # work that a crash has to end
+
+    def ticks(self):
+        tick("tick")
+
+    @rml.Task(expand=True)
+    def tick_in_task(self, _):
+        tick("tick")
+
+    @rml.Service(expand=True)
+    def tick_in_service(self, _):
+        tick("tick")
+
+    def starts_task(self):
+        self.call_task(self.id, "tick-in-task").result()
+
+    def calls_service(self):
+        with suppress(rml.HandlerError):
+            self.call(self.id, "tick-in-service")
+
+    def handles_event(self):
+        self.subscribe(self.id, "news", lambda *_: tick("tick"))
+        self.news.emit({})
+
+    def adds_callback(self):
+        self.call_task(CENTER, "wait", {"seconds": 0}).add_done_callback(lambda _: self.ticks())
+
+    def starts_thread(self):
+        threading.Thread(target=self.ticks).start()
+
+    def uses_executor(self):
+        with ThreadPoolExecutor() as executor:
+            executor.submit(self.ticks).result()
+
+    def polls(self):
+        for _ in range(5):
+            with suppress(rml.HandlerError):
+                self.call(CENTER, "sleep", {"seconds": 1})
+            write_with_time("tick")
+
+    def catches_everything(self):
+        for _ in range(5):
+            with suppress(BaseException):
+                time.sleep(1)
+            write_with_time("tick")
+
+    def holds_lock(self):
+        self.call_task(self.id, "await-lock")
+        with LOCK:
+            write_with_time("locked")
+            try:
+                time.sleep(4)
+            finally:
+                write_with_time("finally")
+                with suppress(rml.RoleInteractionError):
+                    self.call_task(CENTER, "record", {"what": "farewell"})
+                with suppress(rml.RoleInteractionError, rml.NoSuchRoleError):
+                    self.metrics.log(1, now=time.monotonic())
+
+    @rml.Task(expand=True)
+    def await_lock(self, _):
+        try:
+            time.sleep(4)
+        finally:
+            with LOCK:
+                write_with_time("cleaned")
+
+    # callers of a center that crashes
+
+    def sends_tasks(self):
+        first = self.call_task(CENTER, "outlive", payloads={"weights": np.zeros(3)}, key="round 1")
+        cancelled = self.call_task(CENTER, "outlive", payloads={"weights": np.ones(3)})
+        failure = None
+        while failure is None:
+            try:
+                self.call(CENTER, "sleep", {"seconds": 0.01})
+            except rml.HandlerError as error:
+                failure = error
+        write("service", "lost" if failure.lost else failure)
+        cancelled.cancel()
+        later = [self.call_task(CENTER, "record", {"what": what}) for what in ("second", "third")]
+        write("results", *(each.result() for each in (first, *later)))
+
+    def sends_long_task(self):
+        write(self.call_task(CENTER, "wait", {"seconds": 100}).exception())
+
+    # failures of run()
+
+    def fails(self):
+        time.sleep(1)
+        raise ValueError("no such environment")
+
+    def hangs(self):
+        self.stopped.wait()
+
+
+class Center(rml.Role):
+    def __init__(self):
+        super().__init__()
+        self.is_first = not Path("started").exists()
+        Path("started").touch()
+
+    @rml.Service(expand=True)
+    def sleep(self, _, seconds):
+        time.sleep(seconds)
+
+    @rml.Task(expand=True, self_contained=True)
+    def wait(self, _, seconds):
+        time.sleep(seconds)
+
+    @rml.Task(expand=True, self_contained=True)
+    def record(self, _, what):
+        write(what)
+        return what
+
+    @rml.Task(expand=True, self_contained=True)
+    def outlive(self, _, weights):
+        """Change the payload, and return only in a later process."""
+        write("outlive", weights.sum())
+        weights += 1
+        while self.is_first:
+            rml.check_cancelled()
+            time.sleep(0.01)
+        return "first"
+
+
+class Searcher(rml.Role, rml.Runnable):
+    workers = rml.WorkerPool("worker", attempts=2)
+
+    def run(self):
+        write_with_time(self.workers.submit("wait", {"seconds": 100}).exception())

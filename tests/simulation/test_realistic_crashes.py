@@ -1,0 +1,196 @@
+"""Simulated crashes that are like real ones: stored tasks, the end of threads, and a failed `run()`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import yaml
+
+from roleml.cli.main import main
+from roleml.shared.usage import CommandError
+from roleml.simulation import DeadlockError, Experiment, RunEndedError, run
+from tests.imports import ROOT
+
+pytestmark = pytest.mark.one_try("code")
+
+ROLES = "tests.simulation.crashing_roles"
+CENTER = {"name": "center", "roles": {"center": f"{ROLES}.Center"}}
+DOWN_FOR_A_WHILE = {"running": [[0, 2.5], [8, None]]}
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def script(name, does):
+    return {"name": name, "roles": {name: {"class": f"{ROLES}.Script", "options": {"does": does}}}}
+
+
+def config(*profiles, **section):
+    actor = {"workdir": str(Path.cwd()), "src": str(ROOT)}
+    return {"profiles": list(profiles), "experiment": {"clock": "virtual", "actor": actor, **section}}
+
+
+def experiment(*profiles, **section):
+    return Experiment(Path("app.yaml").absolute(), config(*profiles, **section)).quieter()
+
+
+def diary():
+    return Path("diary").read_text(encoding="utf-8").splitlines()
+
+
+# stored tasks
+
+
+@pytest.mark.parametrize("clock", ["virtual", "real"])
+def test_the_tasks_of_a_crashed_actor_run_in_its_next_process(clock):
+    devices = {"center": {"running": [[0, 1], [2, None]]}}
+    profiles = CENTER, script("device", "sends_tasks")
+    run(experiment(*profiles, clock=clock, devices=devices, stored_tasks=True), strict=True)
+    lines = diary()
+    assert sorted(lines[:2]) == ["outlive 0.0", "outlive 3.0"]
+    assert lines[2] == "service lost"
+    after_restart = ["outlive 0.0", "second", "third", "results first second third"]
+    if clock == "virtual":
+        assert lines[3:] == after_restart
+    else:  # on a busy machine, handlers overlap
+        assert sorted(lines[3:]) == sorted(after_restart)
+
+
+def test_without_the_key_a_crash_fails_the_tasks():
+    devices = {"center": {"running": [[0, 1], [2, None]]}}
+    run(experiment(CENTER, script("device", "sends_long_task"), devices=devices))
+    assert diary() == ["actor center left before center/center.wait answered"]
+
+
+def test_a_task_is_dead_lettered_after_three_simulated_crashes():
+    devices = {"center": {"running": [[0, 1], [2, 3], [4, 5], [6, None]]}}
+    profiles = CENTER, script("device", "sends_long_task")
+    assert run(experiment(*profiles, devices=devices, stored_tasks=True)).seconds == 6
+    assert "center/center.wait was dead-lettered: actor center died 3 times" in diary()[0]
+
+
+def test_a_task_for_an_actor_that_never_returns_is_a_deadlock():
+    devices = {"center": {"running": [[0, 1]]}}
+    with pytest.raises(DeadlockError, match=r"waits for center/center.wait[\s\S]*center stays crashed"):
+        run(experiment(CENTER, script("device", "sends_long_task"), devices=devices, stored_tasks=True))
+
+
+def test_a_stored_task_passes_a_visible_outage():
+    devices = {"center": {"online": [[0, 1], [200, None]], "outages": "visible"}}
+    outcome = run(experiment(CENTER, script("device", "sends_long_task"), devices=devices, stored_tasks=True))
+    assert diary() == ["None"]
+    assert outcome.seconds == pytest.approx(200)
+
+
+def test_a_crash_counts_towards_the_attempts_of_a_pool():
+    lab = {
+        "name": "lab",
+        "roles": {"lab": f"{ROLES}.Searcher"},
+        "relationships": {"worker": ["center/center"]},
+    }
+    devices = {"center": {"running": [[0, 10], [20, 30], [40, None]]}}
+    outcome = run(experiment(CENTER, lab, devices=devices, stored_tasks=True))
+    (line,) = diary()
+    assert "2 attempts" in line
+    assert 30 <= outcome.seconds < 100, "a third process would have finished it"
+
+
+def test_stored_tasks_do_not_change_the_result_of_a_training_run():
+    def scores(**section):
+        training = {"data": "digits", "model": "mlp", "clients": 3, "rounds": 2}
+        Path("app.yaml").write_text(yaml.safe_dump({"federated": training, "experiment": section}))
+        rows = run(Experiment.load("app.yaml").quieter()).metrics
+        return sorted(row["loss"] for row in rows if "loss" in row)
+
+    assert scores(stored_tasks=True) == scores(seed=0) != []
+
+
+def test_stored_tasks_are_rejected_with_workers(capsys):
+    profiles = CENTER, script("device", "idles")
+    with pytest.raises(CommandError, match="remove 'stored_tasks' or the workers"):
+        run(experiment(*profiles, clock="real", stored_tasks=True), workers=2)
+    Path("app.yaml").write_text(yaml.safe_dump(config(*profiles, clock="real", stored_tasks=True)))
+    assert main(["simulate", "app.yaml", "--workers", "2"]) == 2
+    assert "remove 'stored_tasks' or the workers" in " ".join(capsys.readouterr().err.split())
+    assert not Path("runs").exists()
+
+
+def test_automatic_workers_are_one_process_with_stored_tasks():
+    profiles = CENTER, script("device", "returns")
+    outcome = run(experiment(*profiles, clock="real", stored_tasks=True), workers="auto")
+    assert outcome.workers_note == "1, since 'stored_tasks' works only within one process"
+
+
+# the end of a crashed actor's threads
+
+
+def run_crashing_device(does, **section):
+    profiles = CENTER, script("device", does), script("watcher", "idles")
+    return run(experiment(*profiles, devices={"device": DOWN_FOR_A_WHILE}, **section), strict=True)
+
+
+@pytest.mark.parametrize(
+    "does",
+    [
+        "ticks",
+        "starts_task",
+        "calls_service",
+        "handles_event",
+        "adds_callback",
+        "starts_thread",
+        "uses_executor",
+        "polls",
+    ],
+)
+def test_the_work_of_a_crashed_actor_ends_at_the_crash(does, capsys):
+    outcome = run_crashing_device(does)
+    assert diary() == [f"tick {second}" for second in (1, 2, 9, 10, 11, 12, 13)]
+    assert outcome.warnings == []
+    assert capsys.readouterr() == ("", "")
+
+
+def test_a_loop_that_catches_the_crash_does_not_continue():
+    run_crashing_device("catches_everything")
+    assert diary() == [f"tick {second}" for second in (1, 2, 2.5, 9, 10, 11, 12, 13)]
+
+
+@pytest.mark.parametrize("stored_tasks", [False, True])
+def test_a_crash_releases_locks_and_runs_finally_blocks_which_send_nothing(stored_tasks):
+    outcome = run_crashing_device("holds_lock", stored_tasks=stored_tasks)
+    lines = diary()
+    assert lines[:4] == ["locked 0", "finally 2.5", "cleaned 2.5", "locked 8"]
+    assert sorted(lines[4:]) == ["cleaned 12", "farewell", "finally 12"]
+    assert [row["now"] for row in outcome.metrics] == [12]
+
+
+# a failed run()
+
+
+def test_a_strict_run_ends_when_a_run_method_fails():
+    with pytest.raises(RunEndedError, match="w/w failed: ValueError: no such environment"):
+        run(experiment(script("w", "fails"), script("learner", "ticks")), strict=True)
+    assert set(diary() if Path("diary").exists() else ()) <= {"tick 1"}
+
+
+def test_a_strict_run_with_the_real_clock_does_not_wait_for_the_others():
+    with pytest.raises(RunEndedError, match="no such environment"):
+        run(experiment(script("w", "fails"), script("learner", "hangs"), clock="real"), strict=True)
+
+
+def test_the_others_finish_after_a_failure_which_is_shown_immediately(capsys):
+    with pytest.raises(RunEndedError, match="w/w failed: ValueError: no such environment"):
+        run(experiment(script("w", "fails"), script("learner", "ticks")))
+    assert diary()[-1] == "tick 5"
+    (line,) = [each for each in capsys.readouterr().out.splitlines() if "waits for the other roles" in each]
+    assert "00:00:01" in line
+    assert "w/w has failed with ValueError: no such environment" in line
+
+
+def test_a_deadlock_names_the_failure_before_it():
+    with pytest.raises(
+        DeadlockError, match=r"earlier, run\(\) of w/w failed: ValueError: no such environment"
+    ):
+        run(experiment(script("w", "fails"), script("learner", "hangs")))
