@@ -25,7 +25,7 @@ from roleml.messaging.transport import open_transport
 from tests.actors import DEADLINE_S, wait_until
 from tests.broker.broker import Broker
 from tests.broker.client import channel_to
-from tests.messaging.transport_contract import Inbox, Peer, TransportContract
+from tests.messaging.transport_contract import Inbox, Peer, StoredTasksContract, TransportContract
 
 pytestmark = [pytest.mark.one_try("the order of starting"), pytest.mark.on_double]
 
@@ -37,8 +37,11 @@ def url(broker_url: str) -> str:
     return broker_url
 
 
-class TestRabbitTransport(TransportContract):
-    pass
+class TestRabbitTransport(TransportContract, StoredTasksContract):
+    def crash(self, peer: Peer) -> None:
+        """End a process that does not requeue its tasks, so that the broker has to."""
+        peer.transport._inbound.tasks.give_back = peer.transport._ledger.give_up
+        super().crash(peer)
 
 
 def test_a_request_that_arrives_while_its_actor_starts_is_answered(
