@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import concurrent.futures
 import itertools
+import json
 import random
+import re
 import time
 
 import numpy as np
 
 import roleml.essentials as rml
+from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
 STEPS = 40
+#: the default of a pool
+ATTEMPTS = 3
 #: A worker prints this word, since the caller of a cancelled task never sees its error.
 VIOLATION = "VIOLATION"
 
@@ -28,62 +33,95 @@ def pause(seconds):
 
 
 class Worker(rml.Role):
+    """A version is the start time of its publisher, and the number of its step."""
+
     def __init__(self, step_s):
         super().__init__()
-        self.step_s, self.version, self.counts = step_s, -1, {}
+        self.step_s, self.version, self.counts, self.jobs = step_s, (0, -1), {}, set()
 
     @rml.Task(expand=True)
-    def square(self, _, n, steps, data):
+    def square(self, _, start_s, n, steps, flushed, data):
         require((data == n).all(), f"job {n} is torn")
+        require((start_s, n) not in self.jobs, f"one process of {self.id} gets job {n} twice")
+        self.jobs.add((start_s, n))
+        self.require_version(flushed)
         pause(steps * self.step_s)
         return n * n
 
     @rml.Task(expand=True)
-    def count(self, _, session):
+    def count(self, _, session, flushed):
+        self.require_version(flushed)
         pause(self.step_s)
         return next(self.counts.setdefault(session, itertools.count(1)))
 
+    def require_version(self, flushed):
+        require(
+            self.version >= flushed, f"a job at {self.id} sees {self.version} after the flush of {flushed}"
+        )
+
     @rml.Task(expand=True, concurrency=1)
     def adopt(self, _, version, data):
-        require((data == version).all(), f"version {version} is torn")
+        step = version[1]
+        require((data == step).all(), f"version {version} is torn")
         require(version >= self.version, f"{self.id} gets version {version} after {self.version}")
-        pause(version % 4 * self.step_s)
+        pause(step % 4 * self.step_s)
         self.version = version
 
     @rml.Service(expand=True)
-    def get_version(self, _):
-        return self.version
+    def get_step(self, _):
+        return self.version[1]
 
 
 class Boss(rml.Role):
-    workers = rml.WorkerPool("worker", slots=2, attempts=100)
+    workers = rml.WorkerPool("worker", slots=2)
     policy = rml.LatestValue("worker", "adopt")
 
-    def work(self, seed, step_s):
-        """Submit jobs, sessions and values for `STEPS` steps, always from the same array."""
+    def work(self, seed, step_s, steps=STEPS):
+        """Submit jobs, sessions and values for some steps, always from the same array."""
         rng, data = random.Random(seed), np.zeros(array_length(seed))
         self.jobs, self.cancelled, self.sessions = {}, set(), []
-        for step in range(STEPS):
+        #: by job: the times of its submission and of its end
+        self.times_s = {}
+        self.flushes = 0
+        start_s, flushed = time.time(), (0, -1)
+        for step in range(steps):
             data[:] = step
-            self.policy.publish({"version": step}, {"data": data})
-            args = {"n": step, "steps": rng.choice([0, 1, 3, 8])}
+            self.policy.publish({"version": (start_s, step)}, {"data": data})
+            if rng.random() < 0.25 and self.policy.flush(4 * step_s):
+                flushed = start_s, step
+                self.flushes += 1
+            args = {"start_s": start_s, "n": step, "steps": rng.choice([0, 1, 3, 8, 30]), "flushed": flushed}
+            self.times_s[step] = times_s = [time.time()]
             self.jobs[step] = self.workers.submit("square", args, {"data": data})
+            self.jobs[step].add_done_callback(lambda _, times_s=times_s: times_s.append(time.time()))
             data[:] = -1
             if rng.random() < 0.15 and self.jobs[victim := rng.randint(max(step - 3, 0), step)].cancel():
                 self.cancelled.add(victim)
             if rng.random() < 0.3:
+                args = {"session": (start_s, step), "flushed": flushed}
                 with self.workers.session() as session:
-                    self.sessions.append([session.submit("count", {"session": step}) for _ in range(4)])
+                    self.sessions.append([session.submit("count", args) for _ in range(4)])
             time.sleep(step_s)
 
     def check_jobs(self, timeout_s):
-        """Check the outcome of each job. Return the number of sessions that were lost."""
+        """Check the outcome of each job. Return the number of lost sessions, and the jobs that were given up.
+
+        Each of those jobs has the times of its submission and its end, and the actors that its error blames.
+        """
         futures = [*self.jobs.values(), *(future for session in self.sessions for future in session)]
         unfinished = concurrent.futures.wait(futures, timeout_s).not_done
         require(not unfinished, f"{len(unfinished)} futures of {self.id} have not ended")
+        given_up = []
         for n, future in self.jobs.items():
-            is_right = future.cancelled() if n in self.cancelled else future.result() == n * n
-            require(is_right, f"job {n} of {self.id} has ended as {future}")
+            if n in self.cancelled:
+                require(future.cancelled(), f"job {n} of {self.id} has ended as {future}")
+            elif (error := future.exception()) is None:
+                require(future.result() == n * n, f"job {n} of {self.id} has the result {future.result()}")
+            else:
+                blamed = re.search(r"since it has lost (.*?)\. The job", str(error))
+                require(error.lost and blamed, f"job {n} of {self.id} has failed: {error}")
+                submitted_s, ended_s = [*self.times_s[n], time.time()][:2]
+                given_up.append((submitted_s, ended_s, re.findall(r"([\w-]+)/worker", blamed[1])))
         lost_sessions = 0
         for session in self.sessions:
             errors = [error for future in session if (error := future.exception())]
@@ -91,12 +129,12 @@ class Boss(rml.Role):
             require(all(error.lost for error in errors), f"a session of {self.id} has failed: {errors}")
             require(len(set(counts)) == len(counts), f"several processes have answered a session: {counts}")
             lost_sessions += bool(errors)
-        return lost_sessions
+        return lost_sessions, given_up
 
-    def versions(self):
+    def steps_of_workers(self):
         members = self.ctx.members("worker")
-        answers = self.call_group(members, "get-version", on_error=rml.ErrorHandlingStrategy.KEEP)
-        return [version for _, version in answers]
+        answers = self.call_group(members, "get-step", on_error=rml.ErrorHandlingStrategy.KEEP)
+        return [step for _, step in answers]
 
 
 def array_length(seed):
@@ -112,14 +150,19 @@ class SimulatedBoss(Boss, rml.Runnable):
         self.seed, self.step_s, self.calm_s = seed, step_s, calm_s
 
     def run(self):
-        began_s = time.monotonic()
         self.work(self.seed, self.step_s)
-        lost_sessions = self.check_jobs(10 * self.calm_s)
-        time.sleep(max(began_s + self.calm_s - time.monotonic(), 0))
-        versions = self.versions()
-        require(set(versions) == {STEPS - 1}, f"the workers of {self.id} end with the versions {versions}")
+        lost_sessions, given_up = self.check_jobs(10 * self.calm_s)
+        time.sleep(max(VIRTUAL_EPOCH_S + self.calm_s - time.time(), 0))
         require(self.policy.flush(60), f"{self.id} cannot flush")
-        print(f"history {self.seed} has passed, with {lost_sessions} lost sessions", flush=True)  # noqa: T201
+        steps = self.steps_of_workers()
+        require(set(steps) == {STEPS - 1}, f"the workers of {self.id} end with the steps {steps}")
+        outcome = {
+            "seed": self.seed,
+            "lost_sessions": lost_sessions,
+            "flushes": self.flushes,
+            "given_up": given_up,
+        }
+        print("history has passed:", json.dumps(outcome), flush=True)  # noqa: T201
 
 
 class LonelyBoss(Boss, rml.Runnable):
