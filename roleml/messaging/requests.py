@@ -209,13 +209,14 @@ class Pending:
             self._callbacks.append(callback)
             return True
 
-    def add_settled_callback(self, callback: Callable[[], Any]) -> bool:
+    def add_settled_callback(self, callback: Callable[[], Any], *, unless_in: int = KEPT) -> bool:
         """Work like `add_done_callback`, but for a task call it when the task is kept, accepted or refused.
 
-        It runs in the thread that settles this, so it must neither block nor be user code.
+        It runs in the thread that settles this, so it must neither block nor be user code. With
+        `unless_in`, a task that is kept already calls it at its next change.
         """
         with self._lock:
-            if self._state >= (self.KEPT if self.kind is Kind.TASK else self.DONE):
+            if self._state >= (unless_in if self.kind is Kind.TASK else self.DONE):
                 return False
             self._settled.append(callback)
             return True

@@ -20,6 +20,7 @@ from roleml.messaging.exceptions import InvocationFailedError
 from roleml.messaging.requests import Pending
 from roleml.testing import hosted
 from tests.actors import DEADLINE_S, Emitter, at, in_thread, wait_until
+from tests.core.actor.member_states_contract import MemberStatesContract
 from tests.core.actor.senders_contract import (
     LatestValueContract,
     PoolContract,
@@ -41,6 +42,10 @@ class TestLatestValue(LatestValueContract):
     pass
 
 
+class TestMemberStates(MemberStatesContract):
+    pass
+
+
 class Search(rml.Role):
     workers = rml.WorkerPool("worker")
     policy = rml.LatestValue("worker", "adopt")
@@ -53,6 +58,7 @@ class Search(rml.Role):
         (lambda: rml.WorkerPool("worker", slots=0), ValueError, "'slots' of a WorkerPool is 0"),
         (lambda: rml.WorkerPool("worker", slots=1.5), TypeError, "write a whole number from 1"),
         (lambda: rml.WorkerPool("worker", attempts=True), TypeError, "'attempts' of a WorkerPool"),
+        (lambda: rml.WorkerPool("worker", rest_after=0), ValueError, "'rest_after' of a WorkerPool is 0"),
         (lambda: rml.LatestValue("", "adopt"), TypeError, "needs the name of a relationship"),
         (lambda: rml.LatestValue("worker", Worker.adopt), TypeError, "is given by its name"),
         (lambda: Search().workers.submit("square"), RuntimeError, "declare it in the class's body"),

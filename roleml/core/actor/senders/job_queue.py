@@ -24,24 +24,25 @@ class Standing(IntEnum):
     READY = 0
     SUSPECT = 1
     """It comes last among equally busy members."""
-    AVOIDED = 2
-    """It gets no job while any member is in better standing."""
-    RESTING = 3
+    LOADING = 2
+    """It is handling a large value, and gets no job while any member is in better standing."""
+    DOWNLOADING = 3
+    """A job would wait behind its large value, so it gets none while another member may be quicker."""
+    RESTING = 4
     """It gets no job, since its last ones have failed."""
-    HELD = 4
+    HELD = 5
     """It gets no job until it has answered."""
 
 
 class _Place(NamedTuple):
     """The order in which members with a free slot get jobs, the lowest first."""
 
-    #: 0 for a fit member, 1 for another one that has a session, and 2 for any other avoided member
-    tier: int
+    #: its standing; `READY` for a suspect member, and `SUSPECT` for a worse one that has a session
+    tier: Standing
     load: int
     is_suspect: bool
 
 
-_AVOIDED_TIER = 2
 _READY, _SUSPECT = Standing.READY, Standing.SUSPECT  # each job reads these, and an enum is slow
 
 
@@ -110,12 +111,18 @@ class JobQueue(Generic[J]):
     @property
     def stalled_jobs(self) -> int:
         """The number of waiting jobs if each member is suspended, resting or held, and otherwise 0."""
-        if self._has_fit_member() or self._standings[Standing.AVOIDED]:
+        if self._standings[_READY] or self._count_members(up_to=Standing.DOWNLOADING):  # the first is quicker
             return 0
         return len(self._waiting) + len(self._requeued)
 
-    def _has_fit_member(self) -> bool:
-        return bool(self._standings[_READY] or self._standings[_SUSPECT])
+    def _count_members(self, up_to: Standing) -> int:
+        return sum(count for standing, count in self._standings.items() if standing <= up_to)
+
+    def _is_avoided(self, tier: Standing) -> bool:
+        """Return True if jobs wait for other members instead of using a free slot in this tier."""
+        if tier is Standing.LOADING:
+            return self._count_members(up_to=_SUSPECT) > 0
+        return self._count_members(up_to=Standing.DOWNLOADING) > 1
 
     def jobs(self) -> list[J]:
         """Return all unfinished jobs, the running ones first."""
@@ -184,7 +191,7 @@ class JobQueue(Generic[J]):
                 return self._start(job, member)
         while self._free and (self._requeued or self._waiting):
             place = min(self._free)
-            if place.tier == _AVOIDED_TIER and self._has_fit_member():
+            if place.tier > _SUSPECT and self._is_avoided(place.tier):
                 return None
             job = self._pop_first()
             if job.affinity is None:
@@ -285,12 +292,12 @@ class JobQueue(Generic[J]):
         if standing is None or load >= self._slots:
             return None
         if standing <= _SUSPECT:
-            return _Place(0, load, standing is _SUSPECT)
+            return _Place(_READY, load, standing is _SUSPECT)
         if standing is Standing.HELD:
             return None
         if member.affinities:
-            return _Place(1, load, standing is Standing.RESTING)
-        return _Place(_AVOIDED_TIER, load, False) if standing is Standing.AVOIDED else None
+            return _Place(_SUSPECT, load, standing is Standing.RESTING)
+        return None if standing is Standing.RESTING else _Place(standing, load, is_suspect=False)
 
 
 def _order_for_sessions(member: _Member[J]) -> tuple[int, ...]:

@@ -95,10 +95,10 @@ class ValueSender(Sender):
     def _mark_outdated(self, member: RoleInstanceID) -> None:
         """Let an online member get the latest value, after any delivery that is on its way."""
         self._failed.discard(member)
-        if self._is_large:
-            self._roster.record_download(member, self)
         if member not in self._deliveries:
             self._due[member] = None
+            if self._is_large:
+                self._roster.record_large_value(member, self, has_arrived=False)
 
     def _has_work(self) -> bool:
         return bool(self._due) or any(member in self._online for member in self._deliveries)
@@ -128,8 +128,19 @@ class ValueSender(Sender):
             delivery.task = task
             if self._deliveries.get(member) is delivery:  # read after the change: a later `_cancel` sees it
                 self._when_ended(task, partial(self._handle_ended_task, member, delivery, task))
+                if delivery.is_large:
+                    self._follow_download(member, delivery, task)
             else:
                 self.outlet.cancel(task)
+
+    def _follow_download(self, member: RoleInstanceID, delivery: _Delivery, task: Pending) -> None:
+        """Tell the roster once a large value has arrived, so that a job would no longer wait behind it."""
+        again = partial(self._in_background, partial(self._follow_download, member, delivery, task))
+        if task.add_settled_callback(again, unless_in=Pending.ACCEPTED) or task.done:
+            return
+        with self._lock:
+            if self._deliveries.get(member) is delivery and member in self._online:
+                self._roster.record_large_value(member, self, has_arrived=True)
 
     def _repeat(self, deliveries: dict[RoleInstanceID, _Delivery]) -> None:
         """Give up deliveries that may not have left, so that their members are due again."""

@@ -89,9 +89,10 @@ class _Member:
     #: marks the one question whose answer counts; None if there is none
     question: object | None = None
     pause_s: float = FIRST_PAUSE_S
-    #: the senders whose value it has yet to answer, and those whose large value it is taking
+    #: the senders whose value it has yet to answer before any job
     awaited_by: dict[Listener, None] = field(default_factory=dict)
-    downloads: set[Listener] = field(default_factory=set)
+    #: by sender whose large value it is taking: `DOWNLOADING` or `LOADING`
+    large_values: dict[Listener, Standing] = field(default_factory=dict)
     setbacks: dict[Pool, _Setbacks] = field(default_factory=dict)
 
 
@@ -169,8 +170,8 @@ class Roster:
             return Standing.HELD
         if setbacks is not None and setbacks.is_resting:
             return Standing.RESTING
-        if state.downloads:
-            return Standing.AVOIDED
+        if state.large_values:
+            return max(state.large_values.values())
         return Standing.READY if setbacks is None else Standing.SUSPECT
 
     def describe_holds(self) -> list[str]:
@@ -193,7 +194,7 @@ class Roster:
         state = self._members[member]
         state.is_admitted = False
         state.awaited_by.clear()
-        state.downloads.clear()
+        state.large_values.clear()
         for listener in self.listeners:
             listener.suspend(member)
         for pool in self.pools:
@@ -211,17 +212,17 @@ class Roster:
         self._members[member].awaited_by[sender] = None
         self._rank(member)
 
-    def record_download(self, member: RoleInstanceID, sender: Listener) -> None:
-        """Avoid an admitted member until `record_value`, since its jobs would wait behind a large value."""
-        self._members[member].downloads.add(sender)
+    def record_large_value(self, member: RoleInstanceID, sender: Listener, *, has_arrived: bool) -> None:
+        """Avoid an admitted member until `record_value`, since it is taking a large value."""
+        self._members[member].large_values[sender] = Standing.LOADING if has_arrived else Standing.DOWNLOADING
         self._rank(member)
 
     def record_value(self, member: RoleInstanceID, sender: Listener) -> None:
         """Record that an admitted member has answered a sender's value."""
         state = self._members[member]
-        if sender in state.awaited_by or sender in state.downloads:
+        if sender in state.awaited_by or sender in state.large_values:
             state.awaited_by.pop(sender, None)
-            state.downloads.discard(sender)
+            state.large_values.pop(sender, None)
             self._rank(member)
 
     # jobs

@@ -1,0 +1,230 @@
+"""The rules for members that are neither healthy nor dead as tests, which pass on every broker."""
+
+from __future__ import annotations
+
+import queue
+
+import pytest
+
+import roleml.essentials as rml
+from roleml.core.actor.senders import job_sender
+from roleml.core.actor.senders.latest_value import LARGE_BYTES
+from roleml.messaging.transport import Presence
+from tests.actors import DEADLINE_S, at, wait_until
+from tests.core.actor.senders_contract import (
+    Worker,
+    boss,
+    complaints,
+    error_of,
+    result,
+    start_worker,
+)
+
+LARGE = {"weights": bytes(LARGE_BYTES + 1)}
+
+
+def members_of(pool, count):
+    """Run some jobs one after the other, and return the name of the actor of each."""
+    return [result(pool.submit("count", {"session": 0}))[0] for _ in range(count)]
+
+
+def await_confirmed(role, member):
+    wait_until(lambda: role.workers._sender._roster.is_confirmed(at(member)))
+
+
+class MemberStatesContract:
+    """The fixture `actors` creates actors on the tested broker."""
+
+    # work belongs to processes
+
+    def test_a_restarted_member_declines_a_job_that_was_meant_for_its_predecessor(self, actors, monkeypatch):
+        first = start_worker(actors, "a", holds=False)
+        role = boss(actors, "a", attempts=2)
+        role.policy.publish({"version": 1})
+        assert role.policy.flush(DEADLINE_S)
+        await_confirmed(role, "a/worker")
+        for news in ("add_members", "remove_member"):
+            monkeypatch.setattr(role.workers._sender._roster, news, lambda *_, **__: None)
+        first.base.kill()
+        second = start_worker(actors, "a", holds=False)
+        assert result(role.workers.submit("square", {"n": 3})) == 9
+        assert [second.next_start()[1] for _ in range(2)] == [1, 3]
+        assert second.began.empty()
+
+    def test_a_crash_costs_an_attempt_even_if_only_the_successor_reveals_it(self, actors, monkeypatch):
+        first = start_worker(actors, "a")
+        role = boss(actors, "a", attempts=1)
+        future = role.workers.submit("hold", {"n": 0})
+        first.next_start()
+        wait_until(lambda: any(task.accepted for task in role.base._mailbox.unanswered))
+        await_confirmed(role, "a/worker")
+        for news in ("add_members", "remove_member"):
+            monkeypatch.setattr(role.workers._sender._roster, news, lambda *_, **__: None)
+        first.base.kill()
+        second = start_worker(actors, "a", holds=False)
+        assert error_of(future).lost
+        assert second.began.empty()
+
+    def test_a_member_that_announces_itself_again_gets_no_value_that_it_has(self, actors):
+        worker = start_worker(actors, "a", holds=False)
+        role = boss(actors, "a")
+        role.policy.publish({"version": 1}, LARGE)
+        assert role.policy.flush(DEADLINE_S)
+        worker.base._mailbox.transport.announce(Presence.READY)
+        wait_until(lambda: role.workers._sender._roster.identity(worker.id).role_mark)
+        assert role.policy.flush(DEADLINE_S)
+        assert result(role.workers.submit("square", {"n": 2})) == 4
+        assert worker.versions == [1]
+
+    def test_a_member_cancels_the_jobs_of_a_restarted_caller_but_no_other_task(self, actors):
+        worker = start_worker(actors, "a")
+        first, other = boss(actors, "a"), rml.Role()
+        actors.start("other", {"other": other})
+        first.workers.submit("hold", {"n": "job"})
+        first.call_task(worker.id, "hold", {"n": "task"})
+        foreign = other.call_task(worker.id, "hold", {"n": "foreign"})
+        for _ in range(3):
+            worker.next_start()
+        first.base.kill()
+        second = boss(actors, "a")  # its start is enough
+        assert worker.cancelled.get(timeout=DEADLINE_S) == "job"
+        own = second.workers.submit("hold", {"n": "new"})
+        worker.next_start()
+        worker.released.set()
+        assert [result(own), result(foreign)] == [("a", "new"), ("a", "foreign")]
+        assert worker.cancelled.empty()
+
+    def test_a_late_job_of_an_earlier_caller_cancels_itself_and_not_its_successors(self, actors, monkeypatch):
+        worker = start_worker(actors, "a")
+        first, delayed = boss(actors, "a"), queue.SimpleQueue()
+        mailbox = worker.base._mailbox
+        await_confirmed(first, "a/worker")
+        deliver = mailbox.deliver
+
+        def delay_jobs(envelope, body):
+            if envelope.channel == "hold":
+                delayed.put((envelope, body))
+            else:
+                deliver(envelope, body)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(mailbox, "deliver", delay_jobs)
+            first.workers.submit("hold", {"n": "old"})
+            old = delayed.get(timeout=DEADLINE_S)
+        first.base.kill()
+        new = boss(actors, "a").workers.submit("hold", {"n": "new"})
+        assert worker.next_start() == ("a", "new")
+        mailbox.deliver(*old)
+        wait_until(
+            lambda: mailbox.server.job_owners("lab") == {new._sender.outlet._mailbox.transport.incarnation}
+        )
+        worker.released.set()
+        assert result(new) == ("a", "new")
+
+    # ready means proven
+
+    @pytest.mark.parametrize("version", [1, "broken"])
+    def test_a_new_member_gets_no_job_until_it_has_answered_the_value(
+        self, actors, caplog, monkeypatch, version
+    ):
+        monkeypatch.setattr(job_sender, "STALL_WARNING_S", 0.1)
+        monkeypatch.setattr(job_sender, "HELD_WARNING_S", 0.1)
+        role = boss(actors, "a")
+        role.policy.publish({"version": version})
+        worker = start_worker(actors, "a")
+        assert worker.next_start() == ("a", version)
+        future = role.workers.submit("square", {"n": 3})
+        reason = "1 job cannot start, since a/worker has yet to take the value of lab/boss.policy"
+        wait_until(lambda: f"lab/boss.workers: {reason}" in complaints(caplog))
+        (wait,) = role.base.report()["waits"]
+        assert (wait["reason"], wait["lacks_quorum"]) == (reason, False)
+        assert worker.began.empty()
+        worker.released.set()
+        assert result(future) == 9
+
+    def test_the_first_job_of_a_session_also_waits_for_the_value(self, actors):
+        role = boss(actors, "a")
+        role.policy.publish({"version": 1})
+        worker = start_worker(actors, "a")
+        worker.next_start()
+        with role.workers.session() as session:
+            future = session.submit("square", {"n": 3})
+        wait_until(lambda: role.base.report().get("waits"))
+        assert worker.began.empty()
+        worker.released.set()
+        assert result(future) == 9
+
+    # the better member
+
+    def test_a_job_goes_to_the_member_with_the_fewest_jobs(self, actors):
+        began = queue.SimpleQueue()
+        workers = [start_worker(actors, name, began) for name in "abc"]
+        role = boss(actors, *"abc", slots=3)
+        for name in "abc":
+            await_confirmed(role, f"{name}/worker")
+        futures = [role.workers.submit("hold", {"n": n}) for n in range(3)]
+        assert sorted(began.get(timeout=DEADLINE_S)[0] for _ in futures) == list("abc")
+        for worker in workers:
+            worker.released.set()
+
+    @pytest.mark.parametrize("setback", ["failed", "cancelled"])
+    def test_a_member_loses_ties_after_a_setback_until_its_next_success(self, actors, setback):
+        began = queue.SimpleQueue()
+        workers = [start_worker(actors, name, began) for name in "ab"]
+        role = boss(actors, "a", "b")
+        for name in "ab":
+            await_confirmed(role, f"{name}/worker")
+        future = role.workers.submit("square" if setback == "failed" else "hold", {"n": -1})
+        suspect = began.get(timeout=DEADLINE_S)[0]
+        assert error_of(future) if setback == "failed" else future.cancel()
+        assert suspect not in members_of(role.workers, 4)
+        both = [role.workers.submit("hold", {"n": n}) for n in range(2)]
+        for worker in workers:
+            worker.released.set()
+        assert {result(each)[0] for each in both} == {"a", "b"}
+        assert set(members_of(role.workers, 2)) == {"a", "b"}
+
+    def test_a_member_that_takes_a_large_value_is_avoided_unless_it_has_a_session(self, actors):
+        slow = start_worker(actors, "slow")
+        role = boss(actors, "slow", "fast")
+        with role.workers.session() as session:
+            assert result(session.submit("count", {"session": 1}))[0] == "slow"
+            fast = start_worker(actors, "fast", holds=False)
+            await_confirmed(role, "fast/worker")
+            role.policy.publish({"version": 1}, LARGE)
+            slow.next_start()
+            assert result(session.submit("count", {"session": 1})) == ("slow", 2)
+        wait_until(lambda: not role.policy._sender._deliveries.keys() - {slow.id})
+        futures = [role.workers.submit("count", {"session": 0}) for _ in range(8)]
+        assert {result(future)[0] for future in futures} == {"fast"}
+        fast.base.stop()
+        assert members_of(role.workers, 1) == ["slow"]
+        slow.released.set()
+
+    def test_a_member_that_takes_a_small_value_is_not_avoided(self, actors):
+        slow, _ = start_worker(actors, "slow"), start_worker(actors, "fast", holds=False)
+        role = boss(actors, "slow", "fast")
+        for name in ("slow", "fast"):
+            await_confirmed(role, f"{name}/worker")
+        role.policy.publish({"version": 1})
+        slow.next_start()
+        assert set(members_of(role.workers, 4)) == {"slow", "fast"}
+        slow.released.set()
+
+    def test_a_resting_member_works_again_when_the_last_healthy_one_stops(self, actors, monkeypatch):
+        class Sick(Worker):
+            def count(self, _, session):
+                raise OSError("no space left on device")
+
+        monkeypatch.setattr("roleml.core.actor.senders.roster.RESTS_S", (10 * DEADLINE_S,))
+        healthy = start_worker(actors, "healthy")
+        role = boss(actors, "healthy", "sick", rest_after=2)
+        held = role.workers.submit("hold", {"n": 0})
+        healthy.next_start()
+        actors.start("sick", {"worker": Sick()})
+        futures = [role.workers.submit("count", {"session": 0}) for _ in range(6)]
+        assert all(error_of(future).remote_type == "OSError" for future in futures[:2])
+        healthy.released.set()
+        assert {result(future)[0] for future in [held, *futures[2:]]} == {"healthy"}
+        healthy.base.stop()
+        assert result(role.workers.submit("square", {"n": 3})) == 9

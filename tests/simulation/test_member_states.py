@@ -1,0 +1,253 @@
+"""Pools whose members are cut off, slow or sick, on the virtual clock."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter
+
+from tests.programs import run_program
+
+HEAD = """
+import concurrent.futures, json, time
+import roleml.essentials as rml
+
+def show(value):
+    print("shown:", json.dumps(value), flush=True)
+"""
+
+
+def simulate(folder, source, workers, devices=None):
+    """Run a `Search` with a `Worker` on each of some actors. Return what they show, and all output."""
+    (folder / "app.py").write_text(HEAD + source)
+    profiles = [{"name": name, "roles": {"worker": "app.Worker"}} for name in workers]
+    members = {"worker": [f"{name}/worker" for name in workers]}
+    profiles.append({"name": "lab", "roles": {"search": "app.Search"}, "relationships": members})
+    experiment = {"clock": "virtual", "devices": devices or {}, "stored_tasks": True}
+    (folder / "app.json").write_text(json.dumps({"profiles": profiles, "experiment": experiment}))
+    code, output = run_program(folder, "roleml", "simulate", "app.json", "--strict")
+    assert code == 0, output
+    return list(map(json.loads, re.findall(r"shown: (.*)", output))), output
+
+
+def outages(*gaps):
+    """Return a device that others see as offline in these intervals."""
+    edges = [0, *(edge for gap in gaps for edge in gap), None]
+    return {"online": [edges[n : n + 2] for n in range(0, len(edges), 2)], "outages": "visible"}
+
+
+ONE_LONG_JOB = """
+class Worker(rml.Role):
+    @rml.Task(expand=True)
+    def train(self, caller):
+        show(f"begin {self.profile.name}")
+        try:
+            for _ in range(200):
+                time.sleep(1)
+                rml.check_cancelled()
+        except rml.TaskCancelledError:
+            show(f"cancel {self.profile.name}")
+            raise
+        return f"result {self.profile.name}"
+
+class Search(rml.Role, rml.Runnable):
+    workers = rml.WorkerPool("worker")
+
+    def run(self):
+        time.sleep(5)
+        job = self.workers.submit("train")
+        show("lost" if job.exception() and job.exception().lost else job.result())
+        time.sleep(5)
+"""
+
+
+def test_a_cut_off_member_keeps_its_job_and_the_first_answer_wins(tmp_path):
+    shown, _ = simulate(tmp_path, ONE_LONG_JOB, "ab", {"a": outages((10, 40), (50, 80), (90, 120))})
+    assert shown == ["begin a", "begin b", "result a", "cancel b"]
+
+
+def test_the_members_of_a_rack_that_fails_together_cost_one_attempt(tmp_path):
+    rack = {f"a{n}": outages((20 + n, 5000)) for n in range(4)}
+    shown, _ = simulate(tmp_path, ONE_LONG_JOB, [*rack, "b"], rack)
+    assert shown == ["begin a0", "begin b", "result b"]
+
+
+def test_a_job_fails_once_it_has_lost_three_processes_of_one_member(tmp_path):
+    running = [[0, 20], [20.001, 40], [45, 60], [60.001, None]]
+    shown, _ = simulate(tmp_path, ONE_LONG_JOB, "a", {"a": {"running": running}})
+    assert shown == ["begin a"] * 3 + ["lost"]
+
+
+def test_a_member_stops_the_job_of_a_restarted_caller_even_if_another_one_gets_the_new_job(tmp_path):
+    devices = {"lab": {"running": [[0, 50], [60, None]]}, "b": {"running": [[55, None]]}}
+    shown, _ = simulate(tmp_path, ONE_LONG_JOB, "ba", devices)
+    assert shown == ["begin a", "cancel a", "begin b", "result b"]
+
+
+def test_a_returning_member_scores_no_job_with_the_value_before_a_flush(tmp_path):
+    source = """
+class Worker(rml.Role):
+    @rml.Task(expand=True, concurrency=1)
+    def adopt(self, caller, scale):
+        time.sleep(3)
+        self.scale = scale
+
+    @rml.Task(expand=True)
+    def score(self, caller):
+        scale = self.scale
+        time.sleep(1)
+        return f"{self.profile.name} {scale}"
+
+class Search(rml.Role, rml.Runnable):
+    workers = rml.WorkerPool("worker")
+    model = rml.LatestValue("worker", "adopt")
+
+    def run(self):
+        for scale in (10, 20):
+            self.model.publish({"scale": scale})
+            assert self.model.flush()
+            time.sleep(60 if scale == 10 else 0)
+        show(sorted(set(self.workers.map("score", [{}] * 200))))
+"""
+    devices = {"b": outages((20, 90)), "c": {"running": [[0, 80], [80.001, None]]}}
+    assert simulate(tmp_path, source, "abc", devices)[0] == [["a 20", "b 20", "c 20"]]
+
+
+def test_jobs_never_wait_behind_a_download_and_a_member_that_never_catches_up_still_works(tmp_path):
+    source = """
+import threading
+
+class Worker(rml.Role):
+    @rml.Task(expand=True, concurrency=1)
+    def adopt(self, caller, weights):
+        pass
+
+    @rml.Task(expand=True)
+    def score(self, caller):
+        time.sleep(1)
+        return self.profile.name
+
+class Search(rml.Role, rml.Runnable):
+    workers = rml.WorkerPool("worker", slots=2)
+    model = rml.LatestValue("worker", "adopt")
+
+    def publish(self):
+        for _ in range(100):
+            self.model.publish({}, {"weights": bytes(1_000_000)})
+            time.sleep(2)
+
+    def run(self):
+        time.sleep(1)
+        threading.Thread(target=self.publish, daemon=True).start()
+        time.sleep(1)
+        ends_s = []
+
+        def record_end(job):
+            if job.result() == "slow":
+                ends_s.append(time.monotonic() - began_s)
+
+        jobs = [self.workers.submit("score") for _ in range(200)]
+        for job in jobs:
+            job.add_done_callback(record_end)
+        began_s = time.monotonic()
+        concurrent.futures.wait(jobs)
+        show(ends_s)
+"""
+    (ends_s,), _ = simulate(tmp_path, source, ["fast", "slow"], {"slow": {"down_mbps": 0.4}})
+    # Each download takes 20 s, and the first one began a second before the jobs.
+    assert [round(each) for each in ends_s] == [20, 20, 40, 40, 60, 60, 80, 80]
+
+
+def test_jobs_that_follow_a_large_value_go_to_the_member_that_has_it_first(tmp_path):
+    source = """
+class Worker(rml.Role):
+    @rml.Task(expand=True, concurrency=1)
+    def adopt(self, caller, weights):
+        time.sleep(1000)
+
+    @rml.Task(expand=True)
+    def score(self, caller):
+        return self.profile.name
+
+class Search(rml.Role, rml.Runnable):
+    workers = rml.WorkerPool("worker")
+    model = rml.LatestValue("worker", "adopt")
+
+    def run(self):
+        time.sleep(1)
+        began_s = time.monotonic()
+        self.model.publish({}, {"weights": bytes(1_000_000)})
+        show(sorted(set(self.workers.map("score", [{}] * 8))))
+        show(round(time.monotonic() - began_s))
+        self.model.flush()
+"""
+    devices = {"slow": {"down_mbps": 0.08}, "fast": {"down_mbps": 0.8}}
+    assert simulate(tmp_path, source, ["slow", "fast"], devices)[0] == [["fast"], 10]
+
+
+def test_a_member_with_a_hanging_job_is_avoided(tmp_path):
+    source = """
+class Worker(rml.Role):
+    @rml.Task(expand=True, concurrency=1)
+    def score(self, caller, x):
+        time.sleep(5000 if x == 0 else 1)
+
+class Search(rml.Role, rml.Runnable):
+    workers = rml.WorkerPool("worker", rest_after=1)
+
+    def run(self):
+        for x in range(40):
+            job = self.workers.submit("score", {"x": x})
+            if not concurrent.futures.wait([job], timeout=10).done:
+                job.cancel()
+                show(x)
+"""
+    shown, output = simulate(tmp_path, source, "ab")
+    assert shown == [0]
+    assert "rest for" not in output
+
+
+SICK_WORKERS = """
+class Worker(rml.Role):
+    @rml.Task(expand=True)
+    def score(self, caller):
+        if self.profile.name.startswith("sick") and time.monotonic() - BEGAN_S < HEALED_S:
+            raise OSError("no space left on device")
+        time.sleep(1)
+        return self.profile.name
+
+class Search(rml.Role, rml.Runnable):
+    workers = rml.WorkerPool("worker", rest_after=REST_AFTER)
+
+    def run(self):
+        jobs = [self.workers.submit("score") for _ in range(200)]
+        show(["failed" if job.exception() else job.result() for job in jobs])
+        show(time.monotonic() - BEGAN_S)
+
+BEGAN_S = time.monotonic()
+"""
+
+
+def outcomes_with(folder, workers, rest_after, healed_s=1e9):
+    source = f"REST_AFTER, HEALED_S = {rest_after}, {healed_s}\n{SICK_WORKERS}"
+    (outcomes, seconds), output = simulate(folder, source, workers)
+    return Counter(outcomes), seconds, re.findall(r"WARNING.*lets sick/worker rest for (\d+) s", output)
+
+
+def test_a_failing_member_rests_for_a_growing_time_only_with_the_option(tmp_path):
+    counts, _, rests = outcomes_with(tmp_path, ["a", "b", "sick"], 3)
+    assert (counts["failed"], rests) == (6, ["4", "16", "64", "256"])
+    counts, _, rests = outcomes_with(tmp_path, ["a", "b", "sick"], None)
+    assert (counts["failed"], rests) == (198, [])
+
+
+def test_a_member_that_has_recovered_gets_its_share_after_its_rest(tmp_path):
+    counts, _, rests = outcomes_with(tmp_path, ["a", "sick"], 3, healed_s=10)
+    assert (counts["failed"], rests) == (4, ["4", "16"])
+    assert abs(counts["a"] - 20 - counts["sick"]) <= 1
+
+
+def test_no_member_rests_if_all_fail(tmp_path):
+    counts, seconds, _ = outcomes_with(tmp_path, ["sick", "sick2", "sick3"], 3)
+    assert counts == {"failed": 200}
+    assert seconds < 1  # on the virtual clock
