@@ -58,6 +58,12 @@ class Floors:
     is_hub: bool = False
     #: only at the hub: false if the run's sites have `verify_keys: false`
     sites_verify_keys: bool = True
+    #: the splits other than "train" on which a handwritten run trains
+    training_splits: list[str] = field(default_factory=list)
+
+    def trains_on(self, split: str) -> bool:
+        """Return True if the run computes gradients from a split, which then has the floors of training."""
+        return split == "train" or split in self.training_splits
 
     def columns_of(self, file: Path) -> list[dict[str, Any]]:
         """Return the entries of `columns` for a file or folder."""

@@ -15,6 +15,8 @@ SANDBOX_LIMIT = (
     "Signed code can still read and send the run's data, bypass DP noise and the privacy budget, and "
     "impersonate this machine"
 )
+#: A round with fewer rows gets a stronger warning that the model can reveal them.
+SMALL_ROUND = 50
 #: the displayed forms of the stored phrases in `Use.protection`, which must not change: see `Use.covers`
 _PROTECTIONS = {
     r"secure-sum": "secure aggregation (secure-sum)",
@@ -88,6 +90,10 @@ class Use:
     verify_keys: bool = True
     #: the options that choose and join the rows of a log, such as "latest: 40000"
     log_options: list[str] = field(default_factory=list)
+    #: true if the run trains a model, and the site does not add strong noise itself
+    can_reveal_rows: bool = False
+    #: true if the configuration shows that a round may train on fewer than `SMALL_ROUND` rows
+    has_small_rounds: bool = False
 
     @property
     def only_delivers(self) -> bool:
@@ -190,7 +196,18 @@ class Use:
                 "" if self.verify_keys else f"not verified, so you trust the hub. {UNVERIFIED_KEYS_LIMIT}",
             ),
             ("epsilon", epsilon),
+            ("risk", self._describe_risk()),
         ]
+
+    def _describe_risk(self) -> str:
+        if not self.can_reveal_rows:
+            return ""
+        if self.has_small_rounds:
+            return (
+                f"HIGH: a round may train on fewer than {SMALL_ROUND} rows, so the model can easily reveal "
+                "whole rows of your data, even with secure aggregation"
+            )
+        return "the model can reveal rows of your data. The fewer rows a round trains on, the easier that is"
 
 
 def _explain_log_option(stored: str) -> str:

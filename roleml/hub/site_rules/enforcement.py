@@ -21,7 +21,12 @@ from roleml.hub.site_rules.proposal import (
     readings_in,
     reconstructs,
 )
-from roleml.hub.site_rules.readers_and_tests import NO_EXACT_SCORES, READER_SEES_ALL, is_model_test
+from roleml.hub.site_rules.readers_and_tests import (
+    FORMAT_DESCRIBER,
+    NO_EXACT_SCORES,
+    READER_SEES_ALL,
+    is_model_test,
+)
 from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.data.common.options import column_options
@@ -268,14 +273,31 @@ def _min_count_objections(settings: DeviceSettings, run: Proposal) -> Iterator[s
                 yield f"is {least}, but the run's is {asked}; write '{example.format(least)}'"
     if _has_strong_noise(settings, run):
         return
-    for reading in readings_in(run.own):
-        size = reading.get("batch_size", DEFAULT_BATCH_SIZE if reading.get("part") == "train" else least)
-        if reading.get("part", "train") == "train" and isinstance(size, int) and size < least:
+    training_sets = [each for each in readings_in(run.own) if each.get("part", "train") == "train"]
+    for reading in (*training_sets, *_training_readings(run)):
+        size = reading.get("batch_size", DEFAULT_BATCH_SIZE if "part" in reading else least)
+        if isinstance(size, int) and size < least:
             yield f"needs batches of {least} rows, since a gradient reveals fewer; raise 'batch_size'"
     datasets = [element_of(role, "dataset") for role in run.own if not is_class(role, "tester")]
     for reading in readings_in(datasets):
         if reading.get("window") and reading.get("part", "train") != "train":
             yield "lets only the windows of the training set train; write 'part: train' for the 'dataset'"
+
+
+def _training_readings(run: Proposal) -> Iterator[Mapping[str, Any]]:
+    """Yield the options of the data from which the site computes gradients, whichever split they name."""
+    trainers = [role for role in run.with_data if _may_train(role) and not is_class(role, "tree-client")]
+    return readings_in([element_of(role, "dataset") for role in trainers])
+
+
+def _may_train(role: Any) -> bool:
+    """Return True for any role except those of the library that only test or describe the data."""
+    return not any(is_class(role, name) for name in ("tester", "statistics-client", FORMAT_DESCRIBER))
+
+
+def can_reveal_rows(settings: DeviceSettings, run: Proposal) -> bool:
+    """Return True if the run trains a model on the site's data, without strong noise that the site adds."""
+    return any(map(_may_train, run.with_data)) and not _has_strong_noise(settings, run)
 
 
 def _has_strong_noise(settings: DeviceSettings, run: Proposal) -> bool:
@@ -352,6 +374,7 @@ def require_listed(settings: DeviceSettings, role: str, honours: Collection[str]
 def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
     """Translate a site's rules into the limits that the library keeps in the process of an accepted run."""
     has_strong_noise = _has_strong_noise(settings, run)
+    splits = [str(reading.get("part", "train")) for reading in _training_readings(run)]
     required = settings.requires or Requirements()
     steps = []
     if run.noise and run.noise.step is not None and (has_strong_noise or required.noise):
@@ -367,6 +390,7 @@ def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
         steps=[*steps, *sums.steps],
         withholds_identifiers=settings.withholds_identifiers,
         allowed_identifiers=settings.allow_identifiers,
+        training_splits=[split for split in splits if split != "train"],
     )
 
 

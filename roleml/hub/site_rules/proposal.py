@@ -11,7 +11,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from roleml.hub.common.site_use import SANDBOX, Use
+from roleml.hub.common.site_use import SANDBOX, SMALL_ROUND, Use
 from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.data.common.options import ReadOptions, columns_named, log_options_in_use
@@ -32,6 +32,13 @@ from roleml.shared.units import counted
 DEFAULT_BATCH_SIZE = 32
 #: If a smaller share of the rows trains, the owner is told that share.
 _USUAL_TRAINING_SHARE = 0.5
+#: the owner's words for each value of `part`
+_ROWS_OF_SPLIT = {
+    "train": "all training rows",
+    "validation": "the validation rows",
+    "test": "the test rows",
+    "all": "all rows",
+}
 #: the first argument of the constructors `data` and `columns`, `table`, and `images`
 SOURCES = ("source", "file", "folder")
 PEER = "roleml.library.architectures.gossip.Peer"
@@ -133,6 +140,7 @@ class Proposal:
             reader=", ".join(dict.fromkeys(readers)),
             rounds=self._configured_rounds(),
             rows_per_round=self._describe_rows_per_round(),
+            has_small_rounds=self._has_small_rounds(),
             ends_when_converged=any(
                 element_of(role, "model", "constructor_args", "consensus", "corrects") == UNTIL_CONVERGED
                 for role in self.own
@@ -152,23 +160,50 @@ class Proposal:
         options = [each for reading in readings_in(self.own) for each in log_options_in_use(reading).items()]
         return list(dict.fromkeys(f"{name}: {value}" for name, value in options))
 
+    @cached_property
+    def _datasets(self) -> list[Mapping[str, Any]]:
+        """The options of the data in the element `dataset` of each role of this site."""
+        return list(readings_in([element_of(role, "dataset") for role in self.own]))
+
+    @cached_property
+    def _local_steps(self) -> list[Any]:
+        """Each value of `local_steps` in the options of the run's roles."""
+        options = {"roles": [options_of(role) for role in (*self.own, *self.at_hub)]}
+        return [each.value for each in values_in(options) if LOCAL_STEPS in each.path]
+
+    def _samples_in_local_steps(self) -> int | None:
+        """Return the fewest samples in a round of `local_steps`, or None if the run has no such number."""
+        steps = self._local_steps
+        sizes = [reading.get("batch_size", DEFAULT_BATCH_SIZE) for reading in self._datasets]
+        if steps and sizes and all(isinstance(number, int) for number in (*steps, *sizes)):
+            return int(min(steps) * min(sizes))
+        return None
+
     def _describe_rows_per_round(self) -> str:
         """Say on how many of the site's rows an update rests, or return "" if the run has no trainer."""
-        trainers = [role for role in self.own if is_class(role, "epoch") or is_class(role, "record-trainer")]
-        options = {"roles": [options_of(role) for role in (*self.own, *self.at_hub)]}
-        steps = [each.value for each in values_in(options) if LOCAL_STEPS in each.path]
-        readings = list(readings_in([element_of(role, "dataset") for role in self.own]))
-        few_rows = " or ".join(dict.fromkeys(filter(None, map(_describe_few_training_rows, readings))))
-        if not steps:
-            return f"trains on {few_rows or 'all training rows'}" if trainers else ""
-        sizes = [reading.get("batch_size", DEFAULT_BATCH_SIZE) for reading in readings]
-        if sizes and all(isinstance(number, int) for number in (*steps, *sizes)):
-            has_windows = any(reading.get("window") for reading in readings)
-            samples = counted(min(steps) * min(sizes), "window" if has_windows else "row")
-            text = f"trains on about {samples}, in {counted(min(steps), 'step')}"
-        else:
+        rows = " or ".join(dict.fromkeys(filter(None, map(_describe_unusual_rows, self._datasets))))
+        if not self._local_steps:
+            has_trainer = any(
+                is_class(role, "epoch") or is_class(role, "record-trainer") for role in self.own
+            )
+            return f"trains on {rows or _ROWS_OF_SPLIT['train']}" if has_trainer else ""
+        samples = self._samples_in_local_steps()
+        if samples is None:
             text = "may train on as little as one batch"
-        return f"{text}, from {few_rows}" if few_rows else text
+        else:
+            noun = "window" if any(reading.get("window") for reading in self._datasets) else "row"
+            text = f"trains on about {counted(samples, noun)}, in {counted(min(self._local_steps), 'step')}"
+        return f"{text}, from {rows}" if rows else text
+
+    def _has_small_rounds(self) -> bool:
+        """Return True if `local_steps` or `latest` may leave a round fewer than `SMALL_ROUND` samples.
+
+        The size of the site's data is unknown here, so a small share of them does not count.
+        """
+        limits = [_rows_per_series(reading) for reading in self._datasets]
+        if self._local_steps:
+            limits.append(self._samples_in_local_steps() or 0)
+        return min(limits, default=math.inf) < SMALL_ROUND
 
     def _configured_rounds(self) -> int | None:
         """Return the largest option `rounds` of the run's roles, or None if they have none."""
@@ -184,19 +219,51 @@ class Proposal:
         return list(dict.fromkeys(name for names, _ in per_reader for name in names))
 
 
-def _describe_few_training_rows(reading: Mapping[str, Any]) -> str:
-    """Describe the training rows if `latest`, `stride` or a held-out share makes them few, or return ""."""
-    held_out = [reading.get(part, getattr(ReadOptions, part)) for part in ("validation", "test")]
-    held_out_share = sum(each for each in held_out if isinstance(each, int | float) and 0 < each < 1)
-    share = max(1 - held_out_share, 0) * _share_in_windows(reading)
-    latest = reading.get("latest")
-    if not isinstance(latest, int | float) or not 0 < latest < math.inf:
+def _describe_unusual_rows(reading: Mapping[str, Any]) -> str:
+    """Describe the rows that train, or return "" for a training set that has most of the site's rows."""
+    rows = _describe_few_rows(reading) or _ROWS_OF_SPLIT.get(str(reading.get("part", "train")), "")
+    if reading.get("client") is not None:
+        return f"one client's share of {rows}"
+    return "" if rows == _ROWS_OF_SPLIT["train"] else rows
+
+
+def _describe_few_rows(reading: Mapping[str, Any]) -> str:
+    """Describe the rows that train if `latest`, `stride` or the split makes them few, or return ""."""
+    latest = _latest_rows(reading)
+    if latest == math.inf:
+        share = _share_of_split(reading) * _share_in_windows(reading)
         return f"about {100 * share:.2g}% of the rows" if share < _USUAL_TRAINING_SHARE else ""
     rows = f"the latest {int(latest):,} {'row' if latest == 1 else 'rows'} of each series"
-    if not reading.get("group"):
-        return f"about {round(share * latest):,} of {rows}"
-    in_windows = round(_share_in_windows(reading) * latest)  # whole series are held out
-    return f"at most {rows}" if in_windows >= latest else f"about {in_windows:,} of {rows}"
+    used = round(_rows_per_series(reading))
+    if reading.get("group") and used >= latest:
+        return f"at most {rows}"
+    return f"about {used:,} of {rows}"
+
+
+def _latest_rows(reading: Mapping[str, Any]) -> float:
+    """Return the option `latest`, or infinity if it sets no limit."""
+    return _positive_number(reading.get("latest")) or math.inf
+
+
+def _rows_per_series(reading: Mapping[str, Any]) -> float:
+    """Return the number of rows of one series that train under `latest`, or infinity without that option."""
+    latest = _latest_rows(reading)
+    if latest == math.inf:
+        return latest
+    share = 1 if reading.get("group") else _share_of_split(reading)  # `group` holds out whole series
+    return share * _share_in_windows(reading) * latest
+
+
+def _share_of_split(reading: Mapping[str, Any]) -> float:
+    """Return the share of the rows in the split that `part` names. A split with its own file has them all."""
+    given = {split: reading.get(split, getattr(ReadOptions, split)) for split in ("validation", "test")}
+    held_out = {
+        split: each for split, each in given.items() if isinstance(each, int | float) and 0 < each < 1
+    }
+    split = str(reading.get("part", "train"))
+    if split == "train":
+        return max(1 - sum(held_out.values()), 0)
+    return held_out.get(split, 1)
 
 
 def _share_in_windows(reading: Mapping[str, Any]) -> float:

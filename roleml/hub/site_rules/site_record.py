@@ -356,6 +356,7 @@ class SiteRecord(Record):
             or run.use is None
             or run.use.code_digest != use.code_digest
             or run.use.is_sandboxed != use.is_sandboxed
+            or run.use.can_reveal_rows != use.can_reveal_rows
             or has_finished
         ):
             run_id = self._add_event_with_files("asked", run, submission, use)

@@ -171,7 +171,7 @@ class Data:
             indices = indices[np.isin(indices, kept)]
         has_classes = self.targets.task == "classification" and self.targets.y.ndim == 1
         classes = self.targets.y if has_classes else None
-        if part == "all":
+        if part == "all" or floors().trains_on(part):
             return apply_min_count(indices, part, classes, [indices])
         train = self.parts.indices("train", client)
         if part == "test" and self._is_split_in_time:  # a machine's first failure is only in its latest rows

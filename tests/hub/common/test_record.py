@@ -55,6 +55,14 @@ def test_the_owner_reads_what_a_waiting_run_does(
     assert "approve: roleml runs roleml-north --approve 3" in err
 
 
+def test_a_run_that_already_waits_gets_the_warning_that_its_model_can_reveal_rows(
+    device: SiteRecord, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert device.verdict(QUEUED, SENT, replace(USE, can_reveal_rows=True), asks=True) is None
+    assert main(["runs"]) == 0
+    assert "the model can reveal rows of your data" in capsys.readouterr().out
+
+
 def test_an_approved_run_is_recorded_from_the_question_to_its_end(
     device: SiteRecord, capsys: pytest.CaptureFixture[str]
 ) -> None:

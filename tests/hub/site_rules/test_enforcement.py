@@ -18,6 +18,7 @@ from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.messages import Assignment
 from roleml.hub.site_rules.budget import LEDGER, Charge, Ledger
 from roleml.hub.site_rules.enforcement import (
+    can_reveal_rows,
     check_rules,
     describe_rules,
     floors_for,
@@ -26,6 +27,7 @@ from roleml.hub.site_rules.enforcement import (
 )
 from roleml.hub.site_rules.policy import use_of
 from roleml.hub.site_rules.proposal import PEER, Proposal
+from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.hub.site_rules.rules import Columns, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.library.floors import Floors
@@ -58,6 +60,11 @@ def role(cls: str = "epoch", options: Any = None, constructor: str = "data", **r
     arguments = {"source": PATIENTS, "schema": SCHEMA, **reading}
     dataset = {"constructor": constructor, "constructor_args": arguments}
     return {"class": cls, "options": options or {}, "impl": {"dataset": dataset}}
+
+
+def with_test_set(trainer: Any, **reading: Any) -> Any:
+    test_set = role(part="test", **reading)["impl"]["dataset"]
+    return {**trainer, "impl": {**trainer["impl"], "dataset_test": test_set}}
 
 
 def private_records(epsilon: float = 1, delta: float = 1e-5, **reading: Any) -> Any:
@@ -142,7 +149,14 @@ def test_a_run_may_ask_for_max_seconds_and_no_more(asked: float | None, reason: 
         (5, run(role(part="train", batch_size=5)), ""),
         (5, run(role(part="train", batch_size=4)), "needs batches of 5 rows"),
         (5, run(role(batch_size=4)), "needs batches of 5 rows"),
-        (5, run(role(part="test", batch_size=1)), ""),
+        (5, run(role(part="test", batch_size=1)), "needs batches of 5 rows"),
+        (5, run(role(part="validation", batch_size=4)), "needs batches of 5 rows"),
+        (5, run(role("my_app.Trainer", part="all", batch_size=4)), "needs batches of 5 rows"),
+        (33, run(role(part="all")), "needs batches of 33 rows"),
+        (5, run(role(part="all", batch_size=5)), ""),
+        (5, run(role("tester", part="all", batch_size=1)), ""),
+        (5, run(with_test_set(role(), batch_size=1)), ""),
+        (33, run(role("tree-client", constructor="columns", part="all")), ""),
         (32, run(role(part="train")), ""),
         (33, run(role(part="train")), "needs batches of 33 rows"),
         (33, run(role("statistics-client", constructor="columns")), ""),
@@ -185,6 +199,7 @@ def test_only_strong_noise_of_the_device_keeps_rare_rows_and_small_batches(
     floors = floors_for(settings, proposal)
     assert floors.least_rows == (1 if is_waived else 5)
     assert floors.min_count == 5
+    assert can_reveal_rows(settings, proposal) != is_waived
 
 
 def test_any_noise_within_a_budget_keeps_rare_rows_and_small_batches() -> None:
@@ -564,3 +579,61 @@ def test_the_owner_reads_how_many_rows_a_round_uses(tmp_path: Path, study: Any, 
     settings = DeviceSettings(name="north", data={"patients": str(tmp_path / "north.csv")})
     use = use_of(settings, Assignment(1, "alice", "token"), read_submission(tmp_path / "study.yaml"))
     assert dict(use.lines())["each round"].removesuffix(" (according to the hub)") == expected
+
+
+@pytest.mark.parametrize(
+    ("reading", "expected"),
+    [
+        ({"part": "validation", "validation": 0.03}, "about 3% of the rows"),
+        ({"part": "test"}, "about 20% of the rows"),
+        ({"part": "test", "test": 0.6}, "the test rows"),
+        ({"part": "validation", "validation": VISITS}, "the validation rows"),
+        ({"part": "all", "test": 0.8}, "all rows"),
+        ({"part": "test", "latest": 100}, "about 20 of the latest 100 rows of each series"),
+        ({"clients": 30, "client": 0}, "one client's share of all training rows"),
+    ],
+)
+def test_the_owner_reads_which_split_a_handwritten_run_trains_on(reading: Any, expected: str) -> None:
+    assert run(role(**reading)).use(site()).rows_per_round == f"trains on {expected}"
+
+
+@pytest.mark.parametrize("split", ["validation", "test", "all"])
+def test_only_a_split_that_trains_gets_the_floors_of_training(split: str) -> None:
+    settings = site(min_count=5)
+    assert floors_for(settings, run(with_test_set(role(part=split)))).training_splits == [split]
+    assert floors_for(settings, run(role("tester", part=split))).training_splits == []
+
+
+@pytest.mark.parametrize(
+    ("study", "risk"),
+    [
+        (network_run(), "the model can reveal rows"),
+        (trees(), "the model can reveal rows"),
+        (network_run(local_steps=1, batch_size=5), "HIGH: a round may train on fewer than 50 rows"),
+        (network_run(local_steps=7, batch_size=7), "HIGH"),
+        (network_run(local_steps=2, batch_size=25), "the model can reveal rows"),
+        (window_run(latest=52), "HIGH"),
+        (window_run(latest=52, local_steps=9), "HIGH"),
+        (window_run(latest=900), "the model can reveal rows"),
+    ],
+)
+def test_the_owner_reads_that_a_model_can_reveal_rows(tmp_path: Path, study: Any, risk: str) -> None:
+    (tmp_path / "study.yaml").write_text(json.dumps(study))
+    settings = DeviceSettings(name="north", data={"patients": str(tmp_path / "north.csv")})
+    use = use_of(settings, Assignment(1, "alice", "token"), read_submission(tmp_path / "study.yaml"))
+    assert dict(use.lines())["risk"].startswith(risk)
+    assert dict(replace(use, can_reveal_rows=False).lines())["risk"] == ""
+
+
+@pytest.mark.parametrize(
+    ("cls", "trains"),
+    [
+        ("script", True),
+        ("my_app.Trainer", True),
+        ("tester", False),
+        ("statistics-client", False),
+        (FORMAT_DESCRIBER, False),
+    ],
+)
+def test_any_role_may_train_a_model_unless_it_is_known_not_to(cls: str, trains: bool) -> None:
+    assert can_reveal_rows(site(), run(role(cls))) == trains

@@ -236,7 +236,13 @@ def test_the_use_of_a_run_tells_the_owner_its_data_and_protection(sites: Sites) 
         rows_per_round="trains on all training rows",
     )
     assert judged(sites, trees(), SAFE_RULES, use_of) == Use(
-        ["tree-client"], data, None, ["secure-sum", "min_count 5"], model="trees", rounds=1
+        ["tree-client"],
+        data,
+        None,
+        ["secure-sum", "min_count 5"],
+        model="trees",
+        rounds=1,
+        can_reveal_rows=True,
     )
 
 

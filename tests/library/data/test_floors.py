@@ -71,6 +71,40 @@ def test_a_class_with_too_few_rows_for_training_is_left_out_with_a_warning(
     assert ("leaves out the rows of rare classes" in capsys.readouterr().err) == (rare == 4)
 
 
+@pytest.mark.parametrize("split", ["validation", "test", "all"])
+@pytest.mark.parametrize("rows", [11, 13, 15])
+def test_a_held_out_split_that_trains_has_no_small_batch(impose: Impose, split: str, rows: int) -> None:
+    file = patients(flu=rows)
+    sources = {"source": file} if split == "all" else {"source": patients("b.csv", flu=9), split: file}
+
+    def sizes() -> list[int]:
+        data = read(**{**WHOLE, **sources}, target="age", batch_size=5)
+        assert len(data.sample(2)[0]) == 2
+        batches = data.batches(split)
+        assert batches.number_of_batches == len(list(batches))
+        return [len(y) for _, y in batches]
+
+    impose(least_rows=5)
+    assert sizes() == [5, 5, rows - 10]
+    impose(least_rows=5, training_splits=[split])
+    assert sizes() == ([5, 5, 5] if rows == 15 else [5, rows - 5])
+
+
+@pytest.mark.parametrize("split", ["validation", "test"])
+def test_rare_classes_and_flags_are_counted_in_the_split_that_trains(impose: Impose, split: str) -> None:
+    train = table(flag=[0, 1] * 10, label=["flu"] * 10 + ["pox"] * 10)
+    held_out = table("b.csv", flag=[1] + [0] * 9, label=["flu"] * 8 + ["pox"] * 2)
+
+    def distinct_flags_and_classes() -> tuple[int, int]:
+        x, y = read(train, **{**WHOLE, split: held_out}).arrays(split)
+        return len(np.unique(x)), len(np.unique(y))
+
+    impose(least_rows=5)
+    assert distinct_flags_and_classes() == (2, 2)
+    impose(least_rows=5, training_splits=[split])
+    assert distinct_flags_and_classes() == (1, 1)
+
+
 def machine_log(worn: Iterable[int]) -> tuple[Path, np.ndarray]:
     """Write 200 rows, of which 140 train and 20 validate in a split by time. Also return their labels."""
     rows = np.arange(200)

@@ -214,6 +214,9 @@ class Batches(DatasetBatchView):
         self.__min_batch_size = floors().least_rows if is_training else 1
         if is_training:
             floors().require_batches(options.batch_size)
+        elif floors().trains_on(part) and len(share) >= floors().least_rows:  # `Data.sample` may have fewer
+            self.joins_single = True
+            self.__min_batch_size = floors().least_rows
         self.__workers = share.requested_workers()
         #: the number of worker processes that the user has requested
         self.workers = self.__workers.count

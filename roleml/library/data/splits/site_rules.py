@@ -44,9 +44,10 @@ def require_client(parts: Parts, client: int | str) -> None:
 def counted_indices(parts: Parts, part: str, client: int | str | None, indices: Array) -> Array:
     """Return the samples among which `min_count` looks for the rare values in the `indices` of a split.
 
-    In a small validation or test split, most values would be rare, so all samples count for these.
+    In a small validation or test split, most values would be rare, so all samples count for these, unless
+    the run trains on that split.
     """
-    return indices if part in ("train", "all") else parts.indices("all", client)
+    return indices if part == "all" or floors().trains_on(part) else parts.indices("all", client)
 
 
 def apply_min_count(indices: Array, part: str, labels: Array | None, counted: Sequence[Array]) -> Array:
@@ -66,7 +67,7 @@ def apply_min_count(indices: Array, part: str, labels: Array | None, counted: Se
         if len(kept) < len(indices):
             record_rare_rows()
         indices = kept
-    if part in ("train", "all"):
+    if part == "all" or site.trains_on(part):
         site.require_rows(len(indices))
     elif 0 < len(indices) < site.least_rows:
         warn_once(logger, f"its rule 'min_count' leaves out the split {part!r}, which has too few rows")
