@@ -37,6 +37,8 @@ _FOR_PREDICTING = (
     "of_files",
     "keeps_shares",
     "column_scales",
+    "marks_column",
+    "step",
     "fingerprint",
 )
 

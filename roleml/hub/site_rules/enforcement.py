@@ -291,7 +291,7 @@ def _training_readings(run: Proposal) -> Iterator[Mapping[str, Any]]:
 
 
 def _may_train(role: Any) -> bool:
-    """Return True for any role except those of the library that only test or describe the data."""
+    """Return True for any role except the library's roles that only test or describe the data."""
     return not any(is_class(role, name) for name in ("tester", "statistics-client", FORMAT_DESCRIBER))
 
 
