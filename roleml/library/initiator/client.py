@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from roleml.core.actor.actor import BaseActor, is_stopping
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, MemberHandlerProperties
-from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.exceptions import ChannelNotFoundError, RoleInteractionError
 from roleml.core.status import Status
+from roleml.library.initiator.server import HAS_REGISTERED, REGISTER_AGAIN
 from roleml.shared.deadline import CHECK_S, Deadline
 from roleml.shared.executors import waiting
 from roleml.shared.interfaces import Runnable
@@ -23,15 +25,18 @@ RETRY_S = 10.0
 class ClientInitiator(Role, Runnable):
     """A role that registers a role instance of this actor at the server, as soon as both actors run.
 
-    It registers again if the server restarts, and after each reconnection of its own actor, which the server
-    may have removed meanwhile. Deploy it as the last role of the client: the server may call the registered
-    role from then on.
+    It registers again if the server restarts. After a lost connection, it registers again unless the server
+    has answered that it keeps offline clients. Deploy it as the last role of the client: the server may call
+    the registered role from then on.
     """
 
     #: the relationship that contains the server's initiator
     RELATIONSHIP_NAME: ClassVar[str] = "server"
 
-    _transient_attributes: ClassVar[tuple[str, ...]] = ("_ClientInitiator__last_error",)
+    _transient_attributes: ClassVar[tuple[str, ...]] = (
+        "_ClientInitiator__last_error",
+        "_ClientInitiator__lasting",
+    )
     __last_error = ""
 
     def __init_subclass__(cls, **options: Any) -> None:
@@ -47,6 +52,8 @@ class ClientInitiator(Role, Runnable):
         super().__init__()
         self.rep_instance_name = rep_instance_name
         self._registered = threading.Event()
+        #: the servers at which the registration outlasts a lost connection
+        self.__lasting: set[RoleInstanceID] = set()
 
     def run(self) -> None:
         """Wait for the first registration. So with ``--exit-when-done``, an actor does not end before it."""
@@ -66,8 +73,10 @@ class ClientInitiator(Role, Runnable):
         self._registered.set()
 
     @MemberHandler(RELATIONSHIP_NAME, "joined", "back", reconnections=True)
-    def on_server(self, server: RoleInstanceID, _: MemberChange) -> None:
+    def on_server(self, server: RoleInstanceID, change: MemberChange) -> None:
         """Register. If the server is not in service, this is called again when it is."""
+        if change == "joined":
+            self.__lasting.discard(server)
         is_renewal = self._registered.is_set()
         if self.__register(server) or not is_renewal:  # `run` shows the reason of the first wait
             return
@@ -79,14 +88,27 @@ class ClientInitiator(Role, Runnable):
     def __register(self, server: RoleInstanceID) -> bool:
         """Try to register once, and return True on success."""
         try:
-            self.call(server, "register", args={"instance_name": self.rep_instance_name})
+            if server in self.__lasting and self.__is_known_to(server):
+                return True
+            answer = self.call(server, "register", args={"instance_name": self.rep_instance_name})
         except RoleInteractionError as error:
             self.__last_error = str(error).partition("\n")[0]
             self.logger.info("%s is not registered yet: %s", self.rep_instance_name, error)
             return False
+        if isinstance(answer, Mapping) and answer.get(REGISTER_AGAIN) is False:
+            self.__lasting.add(server)
+        else:
+            self.__lasting.discard(server)
         self.logger.info("%s is registered", self.rep_instance_name)
         self._registered.set()
         return True
+
+    def __is_known_to(self, server: RoleInstanceID) -> bool:
+        """Ask the server whether it still has the registration, which a restart would have erased."""
+        try:
+            return bool(self.call(server, HAS_REGISTERED, args={"instance_name": self.rep_instance_name}))
+        except ChannelNotFoundError:  # it has restarted with other code
+            return False
 
     def __pause_before_retry(self, server: RoleInstanceID) -> bool:
         """Wait for `RETRY_S`. Return False as soon as the server or this role is out of service."""

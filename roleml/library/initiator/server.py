@@ -18,6 +18,11 @@ from roleml.shared.executors import waiting
 from roleml.shared.interfaces import Runnable
 from roleml.shared.units import counted
 
+#: the key of the flag in the answer to `register`
+REGISTER_AGAIN = "register_again"
+#: the service by which a client tells a restart of the server from a lost connection
+HAS_REGISTERED = "has-registered"
+
 
 class ServerInitiator(Role, Runnable):
     """A role that starts a run when enough clients have registered, or when a time limit has passed.
@@ -78,8 +83,11 @@ class ServerInitiator(Role, Runnable):
             vars(self)["member_handlers"] = {**self.member_handlers, **follows}
 
     @Service(expand=True)
-    def register(self, caller: RoleInstanceID, instance_name: str | None = None) -> None:
-        """Register a client: the caller itself, or another role instance of its actor."""
+    def register(self, caller: RoleInstanceID, instance_name: str | None = None) -> dict[str, bool]:
+        """Register a client: the caller itself, or another role instance of its actor.
+
+        The answer tells the client whether to register again after a lost connection.
+        """
         instance = RoleInstanceID(caller.actor_name, instance_name or caller.instance_name)
         self.register_impl(instance)
         with self.__changing:
@@ -95,6 +103,13 @@ class ServerInitiator(Role, Runnable):
             self.logger.info("%s is registered (%d in all)", instance, count)
         if count >= self.min_clients:
             self._enough.set()
+        return {REGISTER_AGAIN: self.__remove_after_s is not None}
+
+    @Service(HAS_REGISTERED, expand=True)
+    def __has_registered(self, caller: RoleInstanceID, instance_name: str) -> bool:
+        """Return True if a client has registered since this role's start, even if it was expelled later."""
+        with self._lock:
+            return RoleInstanceID(caller.actor_name, instance_name) in self._registered
 
     def run(self) -> None:
         with waiting(self.__describe_wait):

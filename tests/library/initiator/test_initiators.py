@@ -5,14 +5,17 @@ from __future__ import annotations
 import queue
 import re
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import roleml.essentials as rml
+from roleml.core.actor.actor import await_member_handlers, mailbox_of
 from roleml.core.role.exceptions import HandlerError
 from roleml.library.initiator.client import ClientInitiator
 from roleml.library.initiator.server import ServerInitiator
+from roleml.messaging.transport import Presence
 from tests.actors import DEADLINE_S, Actors, Probe, at, in_thread, wait_until
 
 
@@ -77,6 +80,77 @@ def test_clients_register_at_a_server_that_starts_later_or_restarts(actors: Acto
         server = serve(actors, min_clients=1)
         assert server.started.get(timeout=DEADLINE_S) == [at("a/trainer")]
         server.base.stop()  # type: ignore[attr-defined]  # its actor
+
+
+class Fleet:
+    """A server and its client "a", whose connections a test can cut."""
+
+    def __init__(self, actors: Actors, server: rml.Role) -> None:
+        self.actors = actors
+        self.start_server(server)
+        roles = {"trainer": Probe(), "initiator": ClientInitiator()}
+        self.client = actors.start("a", roles, relationships={"server": ["server/initiator"]})
+        self.settle()
+
+    def start_server(self, role: rml.Role) -> None:
+        self.role = role
+        managers = {"manager": ["server/initiator"]}
+        self.server = self.actors.start("server", {"initiator": role}, relationships=managers)
+
+    def settle(self) -> None:
+        """Wait until the client knows that the server is online, and has acted on that."""
+        wait_until(lambda: not self.client.unconfirmed("initiator", "server"))
+        await_member_handlers(self.client, rml.Deadline(DEADLINE_S))
+
+    def reconnect_client(self) -> None:
+        self.client._parts.members.presence_changed("a", Presence.READY)
+        self.settle()
+
+    def reconnect_server(self) -> None:
+        transport = mailbox_of(self.server).transport
+        transport.announce(Presence.DISCONNECTED)
+        wait_until(lambda: self.client.unconfirmed("initiator", "server"))
+        transport.announce(Presence.READY)
+        self.settle()
+
+    def expel(self) -> None:
+        change = {"relationship_name": "trainer", "op": "remove", "instances": ["a/trainer"]}
+        assert self.has_member()
+        self.role.call("/", "update-relationship", change)
+
+    def has_member(self) -> bool:
+        return at("a/trainer") in self.server.ctx.members("trainer")
+
+
+class ServerOf140(rml.Role):
+    """A server whose answer is None, and which has no other service."""
+
+    @rml.Service(expand=True)
+    def register(self, caller, instance_name):
+        change = {"relationship_name": "trainer", "op": "add", "instances": [f"a/{instance_name}"]}
+        self.call("/", "update-relationship", change)
+
+
+@pytest.mark.parametrize("cut", [Fleet.reconnect_client, Fleet.reconnect_server])
+@pytest.mark.parametrize(
+    ("make_server", "returns"),
+    [(Server, False), (partial(Server, remove_after_s=1e6), True), (ServerOf140, True)],
+)
+def test_the_servers_answer_decides_whether_a_removed_client_returns_after_a_cut(
+    actors: Actors, cut, make_server, returns: bool
+) -> None:
+    fleet = Fleet(actors, make_server())
+    fleet.expel()
+    cut(fleet)
+    assert fleet.has_member() == returns
+
+
+@pytest.mark.parametrize("successor", [Server, ServerOf140])
+def test_a_client_registers_at_a_restarted_server_whatever_it_was_told(actors: Actors, successor) -> None:
+    fleet = Fleet(actors, Server())
+    fleet.server.stop()
+    fleet.start_server(successor())
+    wait_until(fleet.has_member)
 
 
 def test_many_clients_can_register_at_once(actors: Actors) -> None:
