@@ -28,6 +28,7 @@ x-actor: &actor
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   init: true
+  stop_grace_period: 20s  # a stopping actor may need 13 s to save its elements, and Docker's default is 10 s
 
 services:
   broker:

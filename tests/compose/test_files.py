@@ -14,6 +14,8 @@ import pytest
 import yaml
 
 from roleml.cli.main import parser
+from roleml.cli.run import LAST_STEPS_S
+from roleml.core.executions import STOP_TIMEOUT_S
 from tests.compose.stack import FILES, ROOT, SCHEMA, VARIABLE, load, services, with_cluster
 
 SECRET = re.compile("PASS|COOKIE")
@@ -76,6 +78,12 @@ def test_passwords_are_random_kept_and_private(tmp_path: Path) -> None:
     assert len(first["ROLEML_BROKER_PASSWORD"]) == 48
     assert (tmp_path / ".env").stat().st_mode & 0o077 == 0
     assert int(first["ROLEML_UID"]) == (tmp_path / "results").stat().st_uid != 0
+
+
+def test_docker_waits_until_a_stopping_actor_has_saved_its_elements() -> None:
+    actors = [service for service in with_cluster().values() if service["image"] == "roleml"]
+    (period,) = {service["stop_grace_period"] for service in actors}
+    assert int(period.removesuffix("s")) > STOP_TIMEOUT_S + LAST_STEPS_S
 
 
 def test_ports_are_open_on_this_machine_only() -> None:
