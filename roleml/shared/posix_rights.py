@@ -29,11 +29,23 @@ _READ_AND_SEARCH = 0o5
 
 def try_to_set_group(path: Path, group: int) -> bool:
     """Give a path a group. Return False if that is forbidden, as it is for a user outside that group."""
-    if sys.platform != "win32" and path.stat().st_gid != group:
+    return path.stat().st_gid == group or _try_to_chown(path, -1, group)
+
+
+def try_to_set_owner(path: Path, owner: int) -> bool:
+    """Give a path an owner. Return False if that is forbidden, as it is for all users but root."""
+    return path.stat().st_uid == owner or _try_to_chown(path, owner, -1)
+
+
+def _try_to_chown(path: Path, owner: int, group: int) -> bool:
+    if sys.platform != "win32":
         try:
-            os.chown(path, -1, group)
-        except PermissionError:
-            return False
+            os.chown(path, owner, group)
+        except OSError as error:
+            # EINVAL: the user namespace, as of a rootless container, does not map this id
+            if isinstance(error, PermissionError) or error.errno == errno.EINVAL:
+                return False
+            raise
     return True
 
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import errno
 import logging
-import os
 import re
 import stat
 import sys
@@ -19,6 +18,7 @@ from roleml.shared.posix_rights import (
     group_differs_from_others,
     read_list,
     try_to_set_group,
+    try_to_set_owner,
     with_group_named,
     write_list,
 )
@@ -90,12 +90,8 @@ if sys.platform != "win32":
         write_list(copy, entries)  # this also removes a list that the copy has inherited from its folder
 
     def _copy_owner(original: Path, copy: Path) -> None:
-        owner = original.stat().st_uid
-        if copy.stat().st_uid != owner:
-            try:
-                os.chown(copy, owner, -1)
-            except PermissionError:
-                logger.warning("%s gets you as its owner, since only root can keep another one", original)
+        if not try_to_set_owner(copy, original.stat().st_uid):
+            logger.warning("%s gets you as its owner, since only root can keep another one", original)
 
 
 def is_private(path: Path) -> bool:

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from roleml.shared.posix_rights import try_to_set_group, try_to_set_owner
 from roleml.shared.private_files import is_private
 from roleml.shared.replacing import create_secret, replace_for_readers, replace_text, replacing
 from tests.access import APP, assert_readers, encoded, give_foreign_group
@@ -214,3 +215,34 @@ def test_a_file_of_a_foreign_group_keeps_its_access_list_and_gains_no_reader(
     expected = encoded(f"u::6,u:{APP}:4,g::0,g:{group}:{group_rights},{rest}")
     assert (file.read_bytes(), os.getxattr(file, "system.posix_acl_access")) == (b"new", expected)
     assert_readers(tmp_path, file, app=True, **readers)
+
+
+def refuse_chown(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+    monkeypatch.setattr(os, "chown", Mock(side_effect=OSError(code, os.strerror(code))))
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize("try_to_set", [try_to_set_group, try_to_set_owner])
+def test_an_id_that_the_user_namespace_does_not_map_is_like_a_forbidden_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, try_to_set
+) -> None:
+    for code in (errno.EPERM, errno.EINVAL):
+        refuse_chown(monkeypatch, code)
+        assert try_to_set(tmp_path, 5678) is False
+    refuse_chown(monkeypatch, errno.EIO)
+    with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+        try_to_set(tmp_path, 5678)
+
+
+@pytest.mark.posix
+def test_a_file_of_an_unmapped_owner_and_group_can_be_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "model"
+    file.write_bytes(b"old")
+    file.chmod(0o644)
+    if os.geteuid() == 0:
+        os.chown(file, 1234, 5678)
+    refuse_chown(monkeypatch, errno.EINVAL)
+    replace_for_readers(file, b"new")
+    assert (file.read_bytes(), file.stat().st_mode & 0o777) == (b"new", 0o644)
