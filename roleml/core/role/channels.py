@@ -106,7 +106,8 @@ class HandlerDecorator:
     with exactly two mappings after the caller, and no keywords, is interpreted as ``args`` and ``payloads``.
 
     An override without a decorator is expanded like its parent, unless it takes the message's two dicts: see
-    "Subclass a role" in the manual. If it is expanded, it can pass any values to ``super()``.
+    "Subclass a role" in the manual. If it is expanded, it can pass any values to ``super()``. Two mappings
+    that cannot be its message are values.
     """
 
     def __init__(self, *, expand: bool = False) -> None:
@@ -423,10 +424,6 @@ class EventHandler(HandlerDecorator):
             one_at_a_time,
         )
 
-    def __call__(self, method: Handler) -> Handler:
-        reject_deferred(method)
-        return super().__call__(method)
-
     def _expanding(self, method: Handler) -> Handler:
         return expanding(method, accepted_names(method))
 
@@ -479,7 +476,6 @@ class MemberHandler:
 
     def __call__(self, method: Handler) -> Handler:
         _check_function(method, 3, "(self, member, change)")
-        reject_deferred(method)
         _set_mark(method, self.properties)
         return method
 

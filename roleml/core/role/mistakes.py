@@ -12,6 +12,7 @@ import inspect
 import logging
 from collections.abc import Iterator
 from itertools import chain
+from types import FunctionType
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -22,6 +23,7 @@ from roleml.core.role.channels import (
     REPLACED_MARKS,
     EventHandlerProperties,
     HandlerProperties,
+    expanding,
     reject_async,
     reject_deferred,
 )
@@ -31,6 +33,8 @@ from roleml.shared.interfaces import Runnable
 
 logger = logging.getLogger("roleml.actor")
 
+#: identifies the wrappers of `expanding`, which a mark cannot do, since `functools.wraps` copies it
+_CODE_OF_EXPANSIONS = expanding(lambda: None).__code__
 #: the attributes that `Role.attach` sets on an instance
 _ATTACHED = ("_name", "_base", "_logger")
 #: the attributes of `Role` through which the runtime and the role's other methods reach it or its actor
@@ -89,9 +93,15 @@ def reject_deferred_methods(cls: type) -> None:
     table = declarations_of(cls)
     for name, methods in table.methods.items():
         reject = reject_async if _is_channel(table, name) else reject_deferred
-        reject(as_written(methods[-1]))
+        reject(_without_expansion(as_written(methods[-1])))
     if Runnable in cls.__mro__:
         reject_deferred(getattr(cls, "run", None))
+
+
+def _without_expansion(method: Any) -> Any:
+    """Return the method behind `expand=True`. A decorator's wrapper stays, since it may run that method."""
+    is_expansion = isinstance(method, FunctionType) and method.__code__ == _CODE_OF_EXPANSIONS
+    return vars(method)["__wrapped__"] if is_expansion else method
 
 
 def check_instance(role: Any, name: str) -> None:

@@ -8,6 +8,7 @@ import functools
 import json
 import logging
 from contextlib import closing
+from types import FunctionType
 
 import pytest
 
@@ -214,6 +215,11 @@ DEFERRED = pytest.mark.parametrize(
 )
 
 
+def copy_of(function):
+    """Return a copy that a decorator may mark."""
+    return FunctionType(function.__code__, function.__globals__)
+
+
 def attach(*bases: type, **body: object) -> None:
     type("Child", bases, body)().attach("child", object())
 
@@ -229,15 +235,48 @@ def test_run_and_handlers_whose_body_would_never_run_are_rejected(actors: Actors
     for mistake in (
         lambda: attach(Role, Runnable, run=method),
         lambda: attach(type("Mixin", (), {"run": method}), Role, Runnable),
-        lambda: EventHandler("peer", "news")(method),
-        lambda: EventHandler("peer", "news", expand=True)(method),
-        lambda: MemberHandler("peer")(method),
+        lambda: attach(Role, on_news=EventHandler("peer", "news")(copy_of(method))),
+        lambda: attach(Role, on_news=EventHandler("peer", "news", expand=True)(method)),
+        lambda: attach(Role, on_peer=MemberHandler("peer")(copy_of(method))),
         lambda: attach(Supervisor, on_outcome=method),
         lambda: attach(Supervisor, on_peer=method),
         lambda: probe.subscribe(RoleInstanceID("A", "source"), "news", method),
     ):
         with pytest.raises(TypeError, match=text):
             mistake()
+
+
+@pytest.mark.parametrize("expand", [False, True])
+@pytest.mark.parametrize("runner", ["subclass", "decorator"])
+def test_a_handler_may_be_a_generator_that_other_code_runs(actors: Actors, runner, expand) -> None:
+    def exhausted(method):
+        return functools.wraps(method)(lambda *given: list(method(*given)))
+
+    decorator = exhausted if runner == "decorator" else lambda method: method
+
+    class Steps(Probe):
+        @decorator
+        @EventHandler("source", "news", expand=expand)
+        def on_news(self, source, *_):
+            yield self.note(source, {"ran": "on_news"}, {})
+
+        @decorator
+        @MemberHandler("source", "joined")
+        def on_source(self, member, change):
+            yield self.note(member, {"ran": "on_source"}, {})
+
+    class Running(Steps):
+        def on_news(self, *given):
+            list(super().on_news(*given))
+
+        def on_source(self, member, change):
+            list(super().on_source(member, change))
+
+    source, role = Emitter(), Steps() if runner == "decorator" else Running()
+    actors.start("A", {"source": source, "steps": role}, relationships={"source": ["A/source"]})
+    assert role.next_args() == {"ran": "on_source"}
+    source.news.emit()
+    assert role.next_args() == {"ran": "on_news"}
 
 
 def test_an_async_override_of_a_service_is_rejected() -> None:
