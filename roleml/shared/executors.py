@@ -6,7 +6,8 @@ thread whenever none is idle, and ends idle ones after a while. So waiting jobs 
 The ordered executor has a queue for each key, and one thread of the pool runs its jobs one after the other.
 If a job waits for something or takes long, another thread takes over the jobs behind it.
 
-Both know of waits through `waiting`. Each job begins with an empty context of context variables.
+Both know of waits through `waiting`. Each job begins with an empty context of context variables, and with
+torch's default modes.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from typing import Any
 from roleml.shared.explained_waits import ExplainedWait
 from roleml.shared.forks import call_in_forks
 from roleml.shared.resources import is_starved
+from roleml.shared.torch_modes import restore_modes
 from roleml.shared.waiting import poll_s
 
 logger = logging.getLogger("roleml.threads")
@@ -350,6 +352,7 @@ class ElasticPool:
                 Context().run(job)
             except BaseException:  # even SystemExit: the next job needs this thread
                 logger.exception("a background job failed")
+            restore_modes()
             del job  # its results may be large; do not hold them while idle
             if _here.worker is not worker:  # the job has forked, and the child ends with this thread
                 return

@@ -13,9 +13,12 @@ from contextlib import AbstractContextManager
 from typing import Any, NamedTuple
 
 from roleml.core.context import Context, ambient_context
+from roleml.core.role.overrides import delivered
+from roleml.core.role.types import Message
 from roleml.messaging.envelope import Address
 from roleml.messaging.server import Request
 from roleml.shared.clock import shared_clock
+from roleml.shared.torch_modes import DEFAULT_MODES, current_modes, switch_modes
 
 logger = logging.getLogger("roleml.managers.task")
 
@@ -60,26 +63,41 @@ class Durations:
 
 
 class _Handling:
-    """One run of a handler, as a context manager. It is a member of ``running``, and ``ctx`` is active."""
+    """One run of a handler, as a context manager: see `HandlerStats.handling`."""
 
-    __slots__ = ("_ctx", "_running", "_token", "began_s", "channel", "role", "thread")
-
-    def __init__(self, ctx: Context, running: set[_Handling], role: str, channel: str) -> None:
-        self._ctx = ctx
-        self._running = running
+    def __init__(
+        self, stats: HandlerStats, role: str, channel: str, message: Message, *, is_in_callers_thread: bool
+    ) -> None:
+        self._stats = stats
+        self._delivered = [message]
+        self._has_actors_modes = not is_in_callers_thread
         self.role = role
         self.channel = channel
         self.thread = threading.get_ident()
         self.began_s = time.perf_counter()
 
     def __enter__(self) -> float:
-        self._token = ambient_context.set(self._ctx)
-        self._running.add(self)
+        if self._has_actors_modes:
+            self._thread_modes = current_modes()
+            self._first_modes = self._stats._torch_modes
+            if self._thread_modes != self._first_modes:
+                switch_modes(self._thread_modes, self._first_modes)
+        self._token = ambient_context.set(self._stats._ctx)
+        self._delivered_token = delivered.set(self._delivered)
+        self._stats._running.add(self)
         return self.began_s
 
     def __exit__(self, *_: object) -> None:
-        self._running.discard(self)
+        self._stats._running.discard(self)
+        self._delivered.clear()  # copies of the context must not keep the payloads alive
+        delivered.reset(self._delivered_token)
         ambient_context.reset(self._token)
+        if self._has_actors_modes:
+            last_modes = current_modes()
+            if last_modes != self._first_modes:  # else it would undo the change of a concurrent handler
+                self._stats._torch_modes = last_modes
+            if last_modes != self._thread_modes:
+                switch_modes(last_modes, self._thread_modes)
 
 
 class HandlerStats:
@@ -92,10 +110,18 @@ class HandlerStats:
         self._failures: Counter[str] = Counter()
         self._last: Failed | None = None
         self._running: set[_Handling] = set()  # without the lock: each use is a single operation
+        #: the modes with which this actor's next handler begins
+        self._torch_modes = DEFAULT_MODES
 
-    def handling(self, role: str, channel: str) -> AbstractContextManager[float]:
-        """Count a handler as running, in the actor's context. Yields its start time, for `done`."""
-        return _Handling(self._ctx, self._running, role, channel)
+    def handling(
+        self, role: str, channel: str, message: Message, *, is_in_callers_thread: bool = False
+    ) -> AbstractContextManager[float]:
+        """Count a handler as running, in the actor's context. Yields its start time, for `done`.
+
+        The handler has the actor's modes of torch, and its changes to them reach no other actor. In its
+        caller's thread, it shares the caller's modes instead, as a function does.
+        """
+        return _Handling(self, role, channel, message, is_in_callers_thread=is_in_callers_thread)
 
     def running(self, role: str) -> dict[str, float]:
         """Return the seconds since the oldest running handler began, by channel of a role."""

@@ -10,12 +10,15 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from roleml.core.role.channels import ROUND_HINT, accepted_names, expanding
+from roleml.core.role.types import Message
 from roleml.shared.signatures import signature_of
 
 Method = Callable[..., Any]
 
 #: the attribute by which a result of `make_expandable` refers to itself; `functools.wraps` may copy it
 _EXPANDABLE = "__roleml_expandable__"
+#: the attribute of an expanded override with a function that tests whether two dicts fit its parameters
+_COULD_BE_MESSAGE = "__roleml_could_be_message__"
 #: stands for a parameter such as `**options`, whatever its name
 _OPTIONS = "**"
 
@@ -29,6 +32,8 @@ class _RunningOverride(NamedTuple):
 
 
 _running: ContextVar[_RunningOverride | None] = ContextVar("running_override", default=None)
+#: the message that the actor has passed to the running handler; empty outside of a handler
+delivered: ContextVar[Sequence[Message]] = ContextVar("delivered_message", default=())
 
 
 def takes_entries(override: Method, parents: Sequence[Method]) -> bool:
@@ -160,6 +165,15 @@ def expand_override(expandable: Method, parents: Sequence[Method], *, is_event_h
     method = as_written(expandable)
     originals = [inspect.unwrap(parent) for parent in parents]
     defaults = _inherited_defaults(method, parents)
+    accepted = accepted_names(method)
+    required = _required_names(_parameters(signature_of(method))) - defaults.keys()
+
+    def could_be_message(args: Mapping[Any, Any], payloads: Mapping[Any, Any]) -> bool:
+        keys = [key for key in (*args, *payloads) if key != ROUND_HINT]
+        if is_event_handler and accepted is not None:  # it ignores other entries
+            keys = [key for key in keys if key in accepted]
+        are_names = all(isinstance(key, str) and (accepted is None or key in accepted) for key in keys)
+        return are_names and len(set(keys)) == len(keys) and required <= set(keys)
 
     @functools.wraps(method)
     def run_override(self: object, /, *given: Any, **keywords: Any) -> Any:
@@ -171,14 +185,36 @@ def expand_override(expandable: Method, parents: Sequence[Method], *, is_event_h
         finally:
             _running.reset(token)
 
-    return expanding(run_override, accepted_names(method) if is_event_handler else None)
+    setattr(run_override, _COULD_BE_MESSAGE, could_be_message)
+    return expanding(run_override, accepted if is_event_handler else None)
 
 
 def are_values(role: object, method: Method, first: Mapping[Any, Any], second: Mapping[Any, Any]) -> bool:
     """Return True if two mappings are the values of two parameters of `method`, and not a message.
 
-    That is so if an override passes them to its parent, as in `super().merge(caller, weights, options)`.
+    That is so if an override passes them to its parent, as in `super().merge(caller, weights, options)`, or
+    if a role calls an override with mappings that cannot be its message.
     """
+    if _goes_to_parent(role, method, first, second):
+        return True
+    could_be_message = getattr(method, _COULD_BE_MESSAGE, None)
+    if could_be_message is None or _is_delivered(first, second):  # a wrong message must fail
+        return False
+    return not could_be_message(first, second) and _accepts_two_values(signature_of(method))
+
+
+def _is_delivered(first: Mapping[Any, Any], second: Mapping[Any, Any]) -> bool:
+    """Return True if two mappings are the message of the running handler, or copies of it."""
+    for args, payloads in delivered.get():
+        if first.keys() == args.keys() and second.keys() == payloads.keys():
+            return first is args or bool(first or second)
+    return False
+
+
+def _goes_to_parent(
+    role: object, method: Method, first: Mapping[Any, Any], second: Mapping[Any, Any]
+) -> bool:
+    """Return True if the running override passes two mappings to its parent `method` as values."""
     override = _running.get()
     if override is None or override.role is not role or inspect.unwrap(method) not in override.parents:
         return False

@@ -15,7 +15,7 @@ from roleml.core.role.channels import EventHandler, HandlerDecorator, MemberHand
 from roleml.core.role.declarations import declarations_of
 from roleml.core.role.exceptions import CallerError, HandlerError
 from roleml.core.role.helpers import require_relationship
-from tests.actors import DEADLINE_S, Actors, Emitter, Probe
+from tests.actors import DEADLINE_S, Actors, Emitter, Probe, wait_until
 
 CALLER = RoleInstanceID("A", "caller")
 
@@ -151,6 +151,80 @@ def test_an_override_can_pass_two_dicts_to_its_parent_as_values(actors: Actors, 
             return super().merge(caller, change(weights), change(options))
 
     assert host(actors, Child()).call("trainer", "merge", message) == tuple(message.values())
+
+
+class Merging(Probe):
+    @Service(expand=True)
+    def merge(self, caller, weights, update): ...
+
+    @EventHandler("source", "news", expand=True)
+    def on_news(self, source, weights, update): ...
+
+
+class MaxMerging(Merging):
+    def merge(self, caller, weights, update):
+        return weights, update
+
+    def on_news(self, source, weights, update):
+        return weights, update
+
+    @Service(expand=True)
+    def push(self, caller, method, first, second):
+        return getattr(self, method)(caller, first, second)
+
+    @Service
+    def push_payloads(self, caller, args, payloads):
+        return self.merge(caller, {"w": 1}, payloads)
+
+    @Service(expand=True)
+    def reset(self, caller):
+        return self.merge(caller, {}, {})
+
+
+@pytest.mark.parametrize("method", ["merge", "on_news"])
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ({"w": 1}, {"w": 2}),
+        ({"w": 1}, {"b": 2}),
+        ({}, {}),
+        ({0: 1}, {1: 2}),
+        ({"weights": 1, "bias": 0}, {}),
+        ({"weights": 1, "update": 1}, {"weights": 2, "update": 2}),
+    ],
+)
+def test_dicts_that_cannot_be_the_message_of_an_override_are_values(actors, method, first, second) -> None:
+    probe = host(actors, MaxMerging())
+    assert probe.call("trainer", "push", {"method": method, "first": first, "second": second}) == (
+        first,
+        second,
+    )
+    assert getattr(MaxMerging(), method)(CALLER, first, second) == (first, second)
+    assert getattr(MaxMerging(), method)(CALLER, {"weights": first}, {"update": second}) == (first, second)
+
+
+def test_values_may_resemble_the_message_of_the_calling_handler(actors: Actors) -> None:
+    probe = host(actors, MaxMerging())
+    assert probe.call("trainer", "push-payloads", payloads={"w": 2}) == ({"w": 1}, {"w": 2})
+    assert probe.call("trainer", "reset") == ({}, {})
+
+
+@pytest.mark.parametrize("args", [{}, {"weights": 1}, {"weight": 1, "update": 2}])
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_a_wrong_message_for_an_override_is_never_taken_for_values(
+    actors, caplog, args, is_forwarded
+) -> None:
+    class Forwarding(MaxMerging):
+        def merge(self, caller, args, payloads):
+            return super().merge(caller, args, dict(payloads))
+
+    source, probe = Emitter(), Probe()
+    actors.start("A", {"source": source, "trainer": Forwarding() if is_forwarded else MaxMerging()})
+    actors.start("B", {"probe": probe})
+    with pytest.raises(HandlerError, match="TypeError"):
+        probe.call(RoleInstanceID("A", "trainer"), "merge", args)
+    source.news.emit(args)
+    wait_until(lambda: "failed to handle A/source.news" in caplog.text)
 
 
 def test_a_decorator_that_takes_no_keywords_keeps_getting_the_dicts() -> None:
