@@ -29,7 +29,7 @@ from typing import Any
 from roleml.shared.explained_waits import ExplainedWait
 from roleml.shared.forks import call_in_forks
 from roleml.shared.resources import is_starved
-from roleml.shared.torch_modes import restore_modes
+from roleml.shared.torch_modes import AUTOCAST_DTYPES, DEFAULT_MODES, TorchModes, read_modes, switch_modes
 from roleml.shared.waiting import poll_s
 
 logger = logging.getLogger("roleml.threads")
@@ -193,6 +193,37 @@ def held_unless_waiting(acquire: Work, release: Work) -> Iterator[None]:
     finally:
         _here.lendable = before
         release()
+
+
+def current_modes() -> TorchModes:
+    """Return this thread's modes of torch. This runs for each job, so the usual case calls no Python code."""
+    torch: Any = sys.modules.get("torch")
+    if torch is None:
+        return DEFAULT_MODES
+    try:
+        may_have_device = torch.overrides.has_torch_function_unary(None)  # a default device intercepts calls
+        has_autocast = any(map(torch.is_autocast_enabled, AUTOCAST_DTYPES))
+        are_default = torch.is_grad_enabled() and not has_autocast and not may_have_device
+    except (AttributeError, TypeError):  # its import is under way, or it is older than 2.4
+        return DEFAULT_MODES
+    return DEFAULT_MODES if are_default else read_modes()
+
+
+def restore_modes(wanted: TorchModes = DEFAULT_MODES) -> None:
+    """Give this thread these modes of torch, by default those of a new thread."""
+    current = current_modes()
+    if current != wanted:
+        switch_modes(current, wanted)
+
+
+@contextmanager
+def preserved_modes() -> Iterator[None]:
+    """Undo a block's changes to this thread's modes of torch."""
+    before = current_modes()
+    try:
+        yield
+    finally:
+        restore_modes(before)
 
 
 class Instant(partial[Any]):

@@ -6,8 +6,6 @@ Nothing here imports torch.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from roleml.shared.waiting import is_clock_virtual
@@ -29,27 +27,17 @@ class TorchModes(NamedTuple):
 DEFAULT_MODES = TorchModes(is_grad_enabled=True, autocast={}, default_device=None)
 
 
-def current_modes() -> TorchModes:
-    """Return the modes of this thread. This runs for each job, so the usual case calls no Python code."""
-    torch: Any = sys.modules.get("torch")
-    if torch is None:
-        return DEFAULT_MODES
-    try:
-        is_grad_enabled = torch.is_grad_enabled()
-        has_autocast = any(map(torch.is_autocast_enabled, AUTOCAST_DTYPES))
-        may_have_device = torch.overrides.has_torch_function_unary(None)  # a default device intercepts calls
-    except (AttributeError, TypeError):  # its import is under way, or it is older than 2.4
-        return DEFAULT_MODES
-    if is_grad_enabled and not has_autocast and not may_have_device:
-        return DEFAULT_MODES
+def read_modes() -> TorchModes:
+    """Return the modes of this thread. Torch must have been imported."""
+    torch: Any = sys.modules["torch"]
     enabled = filter(torch.is_autocast_enabled, AUTOCAST_DTYPES)
     autocast = {device: torch.get_autocast_dtype(device) for device in enabled}
-    return TorchModes(is_grad_enabled, autocast, _default_device(torch) if may_have_device else None)
+    return TorchModes(torch.is_grad_enabled(), autocast, _default_device(torch))
 
 
 def _default_device(torch: Any) -> Any:
-    """Return the default device, or None on a virtual clock, whose handlers share one system thread."""
-    if is_clock_virtual():
+    """Return the default device, if one is set. Ignore it on a virtual clock, where all handlers share it."""
+    if is_clock_virtual() or not torch.overrides.has_torch_function_unary(None):
         return None
     try:
         return torch.get_default_device()
@@ -71,20 +59,3 @@ def switch_modes(current: TorchModes, wanted: TorchModes) -> None:
         torch.clear_autocast_cache()
     if current.default_device != wanted.default_device:
         torch.set_default_device(wanted.default_device)
-
-
-def restore_modes(wanted: TorchModes = DEFAULT_MODES) -> None:
-    """Give this thread these modes, by default those of a new thread."""
-    current = current_modes()
-    if current != wanted:
-        switch_modes(current, wanted)
-
-
-@contextmanager
-def preserved_modes() -> Iterator[None]:
-    """Undo a block's changes to the modes of this thread."""
-    before = current_modes()
-    try:
-        yield
-    finally:
-        restore_modes(before)

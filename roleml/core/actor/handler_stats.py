@@ -18,7 +18,8 @@ from roleml.core.role.types import Message
 from roleml.messaging.envelope import Address
 from roleml.messaging.server import Request
 from roleml.shared.clock import shared_clock
-from roleml.shared.torch_modes import DEFAULT_MODES, current_modes, switch_modes
+from roleml.shared.executors import current_modes
+from roleml.shared.torch_modes import DEFAULT_MODES, switch_modes
 
 logger = logging.getLogger("roleml.managers.task")
 

@@ -9,8 +9,7 @@ import pytest
 import torch
 
 import roleml.essentials as rml
-from roleml.shared.executors import ElasticPool
-from roleml.shared.torch_modes import restore_modes
+from roleml.shared.executors import ElasticPool, restore_modes
 from tests.actors import DEADLINE_S, Actors, Emitter, Probe, at, in_thread
 
 CHANGES = {
