@@ -9,11 +9,9 @@ from typing import Any
 
 import greenlet
 
+from roleml.shared.torch_modes import AUTOCAST_DTYPES
 from roleml.shared.waiting import Pause
 from roleml.virtual.torch_waits import refuse_wait_in_torch
-
-#: the default type of `torch.autocast` on each kind of device
-_AUTOCAST_DTYPES = {"cpu": "bfloat16", "cuda": "float16", "mps": "float16", "xpu": "float16"}
 
 _pauses: dict[greenlet.greenlet, Pause] = {}
 #: for each thread that waits: what gives it back its state
@@ -63,7 +61,7 @@ def _usual_modes() -> list[Any]:
         contexts += [torch.inference_mode(False), torch.enable_grad()]
     torch.autocast_increment_nesting()
     depth = torch.autocast_decrement_nesting()  # torch tells the depth only when it changes
-    if depth:
+    if depth or any(map(torch.is_autocast_enabled, AUTOCAST_DTYPES)):
         contexts.append(_outside_autocast(torch, depth))
     return contexts
 
@@ -77,10 +75,10 @@ def _outside_autocast(torch: Any, depth: int) -> Iterator[None]:
     """
     settings = {
         device: (torch.is_autocast_enabled(device), torch.get_autocast_dtype(device))
-        for device in _AUTOCAST_DTYPES
+        for device in AUTOCAST_DTYPES
     }
     uses_cache = torch.is_autocast_cache_enabled()
-    for device, dtype in _AUTOCAST_DTYPES.items():
+    for device, dtype in AUTOCAST_DTYPES.items():
         torch.set_autocast_enabled(device, False)
         torch.set_autocast_dtype(device, getattr(torch, dtype))
     torch.set_autocast_cache_enabled(True)

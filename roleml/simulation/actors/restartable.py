@@ -31,7 +31,7 @@ from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Pace, Request
 from roleml.messaging.stats import Sent
 from roleml.messaging.transport import Transport, wrapped_transports
-from roleml.shared.executors import shared_pool
+from roleml.shared.executors import preserved_modes, shared_pool
 from roleml.shared.waiting import is_clock_virtual, take
 from roleml.simulation.actors.feed import Feed
 from roleml.simulation.actors.idle_models import IdleModels
@@ -170,7 +170,7 @@ class SimulatedProcess:
 
     def start(self) -> None:
         """Start the actor, unless it has crashed already."""
-        with self._lock, self.actor.ctx.activate():
+        with self._lock, self.actor.ctx.activate(), preserved_modes():
             if not self._has_crashed:  # otherwise, its restart starts it
                 self.actor.start()
 
@@ -273,7 +273,7 @@ class SimulatedProcess:
         if GROUPS in config:  # its members are parsed already, and may be a million
             builder.relationships |= own.pop("relationships")
         builder.load_config(own)
-        with wrapped_transports(self._simulate_connection):
+        with wrapped_transports(self._simulate_connection), preserved_modes():
             actor = builder.build()
         if self._timeline.has_visible_outages and actor.keeps_checkpoints:
             leave_out_offline_clients(actor.roles.values())
