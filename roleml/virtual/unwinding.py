@@ -1,15 +1,14 @@
 """The end of chosen threads, by an exception where they wait. Unlike a kill, that releases their locks.
 
-A thread that wakes at the moment of its end gets the exception in that turn. The others get it before the
-clock moves on. This takes no turns, so the order of the remaining threads stays the same.
+If the application's code wakes at the moment of its end, it gets the exception in that turn. All other
+threads get it before the clock moves on. This adds no turns, which would change the order of a seed.
 """
 
 from __future__ import annotations
 
 import sys
 import threading
-import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import cache
 from types import CodeType, FrameType
@@ -19,9 +18,10 @@ import gevent
 from greenlet import getcurrent, greenlet
 
 from roleml.shared.waiting import SimulatedCrash
+from roleml.virtual.callers import is_application
 
-#: Returns True for a thread that has to end, given its frames.
-Choice = Callable[[greenlet, list[FrameType]], bool]
+#: Returns True for a thread that has to end, given its frames. Reading them takes time.
+Choice = Callable[[greenlet, Iterator[FrameType]], bool]
 #: The instruction of each frame of a waiting thread.
 _Place = tuple[tuple[CodeType, int], ...]
 
@@ -34,8 +34,8 @@ class _Ending:
     #: for each thread that has got the exception: where it has waited then
     places: dict[greenlet, set[_Place]] = field(default_factory=dict)
 
-    def includes(self, thread: greenlet, frames: list[FrameType]) -> bool:
-        return any(is_chosen(thread, frames) for is_chosen in self.choices)
+    def includes(self, thread: greenlet, innermost: FrameType) -> bool:
+        return any(is_chosen(thread, _frames_from(innermost)) for is_chosen in self.choices)
 
 
 class Unwinder:
@@ -70,9 +70,9 @@ class Unwinder:
                 greenlet.switch(self._hub)
         ending = self._ending
         if ending is not None and thread not in ending.places:  # a `finally` block may wait for a lock
-            frames = _frames_from(sys._getframe())
-            if ending.includes(thread, frames) and not _starts_thread(frames):
-                ending.places[thread] = {_place_of(frames)}
+            caller = sys._getframe(1)
+            if ending.includes(thread, caller) and _ends_when_woken(caller):
+                ending.places[thread] = {_place_of(caller)}
                 raise SimulatedCrash
         return value
 
@@ -82,14 +82,15 @@ class Unwinder:
         if ending is None:
             return False
         for thread in self._waiting:
-            frames = _frames_from(thread.gr_frame)
-            if thread in self._frozen or not ending.includes(thread, frames):
+            caller = thread.gr_frame.f_back  # of `_wait`
+            if thread in self._frozen or not ending.includes(thread, caller):
                 continue
+            place = _place_of(caller)
             places = ending.places.setdefault(thread, set())
-            if _place_of(frames) in places:
+            if place in places:
                 self._frozen.add(thread)
                 continue
-            places.add(_place_of(frames))
+            places.add(place)
             thread.throw(SimulatedCrash)
             return True
         self._ending = None
@@ -106,15 +107,22 @@ def unwinder() -> Unwinder:
     return Unwinder()
 
 
-def _frames_from(innermost: FrameType | None) -> list[FrameType]:
-    """Return the frames of a thread that is in `Unwinder._wait`, from the caller of that method outwards."""
-    return [frame for frame, _ in traceback.walk_stack(innermost)][1:]
+def _frames_from(innermost: FrameType | None) -> Iterator[FrameType]:
+    while innermost is not None:
+        yield innermost
+        innermost = innermost.f_back
 
 
-def _place_of(frames: list[FrameType]) -> _Place:
-    return tuple((frame.f_code, frame.f_lasti) for frame in frames)
+def _place_of(innermost: FrameType) -> _Place:
+    return tuple((frame.f_code, frame.f_lasti) for frame in _frames_from(innermost))
 
 
-def _starts_thread(frames: list[FrameType]) -> bool:
-    """Return True within `Thread.start`. An exception there would break the pool that all actors share."""
-    return any(frame.f_code is threading.Thread.start.__code__ for frame in frames)
+def _ends_when_woken(innermost: FrameType) -> bool:
+    """Return False for a thread that may continue until its next wait, at the same moment.
+
+    RoleML's own handlers notice a crash by themselves, and their turns are part of a seed's order. An
+    exception in `Thread.start` would break the pool that all actors share.
+    """
+    frames = list(_frames_from(innermost))
+    starts_thread = any(frame.f_code is threading.Thread.start.__code__ for frame in frames)
+    return any(map(is_application, frames)) and not starts_thread

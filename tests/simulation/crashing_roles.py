@@ -96,6 +96,11 @@ class Script(rml.Role, rml.Runnable):
                 self.call(CENTER, "sleep", {"seconds": 1})
             write_with_time("tick")
 
+    def calls_each_hour(self):
+        for _ in range(5):
+            time.sleep(3600)
+            self.call(CENTER, "sleep", {"seconds": 0})
+
     def catches_everything(self):
         for _ in range(5):
             with suppress(BaseException):
@@ -157,6 +162,10 @@ class Center(rml.Role):
         super().__init__()
         self.is_first = not Path("started").exists()
         Path("started").touch()
+
+    @rml.MemberHandler("device")
+    def on_device(self, member, change):
+        pass
 
     @rml.Service(expand=True)
     def sleep(self, _, seconds):

@@ -152,6 +152,15 @@ def test_the_work_of_a_crashed_actor_ends_at_the_crash(does, capsys):
     assert capsys.readouterr() == ("", "")
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_a_call_at_the_moment_of_its_callers_crash_is_no_failure(seed):
+    """The news of the crash needs a new thread, during whose start the caller may run."""
+    devices = {"device.*": {"running": [[0, 3600], [7200, 14400], [18000, None]]}}
+    callers = [script(f"device{number}", "calls_each_hour") for number in range(8)]
+    center = {**CENTER, "relationships": {"device": [f"{each['name']}/{each['name']}" for each in callers]}}
+    assert run(experiment(center, *callers, devices=devices, seed=seed), strict=True).warnings == []
+
+
 def test_a_loop_that_catches_the_crash_does_not_continue():
     run_crashing_device("catches_everything")
     assert diary() == [f"tick {second}" for second in (1, 2, 2.5, 9, 10, 11, 12, 13)]

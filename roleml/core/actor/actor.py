@@ -502,9 +502,7 @@ class BaseActor:
         Raises:
             StatusError: the caller is a handler of this actor.
         """
-        self._shutdown.killed = True
-        mark_killed(self.ctx)
-        self._parts.failures.close()
+        count_as_killed(self)
         self._parts.checkpoints.close()
         self._mailbox.kill()
         local_tasks = [pending.work for pending in self._mailbox.unanswered if pending.work is not None]
@@ -676,6 +674,13 @@ class Actor(BaseActor):
 
     def _before_stop(self) -> None:
         self.native_role.end()
+
+
+def count_as_killed(actor: BaseActor) -> None:
+    """Ignore the log and the failures of an actor from now on. This first step of `kill` never waits."""
+    actor._shutdown.killed = True
+    mark_killed(actor.ctx)
+    actor._parts.failures.close()
 
 
 def mailbox_of(actor: BaseActor) -> Mailbox:

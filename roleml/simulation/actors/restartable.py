@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any
 
 from roleml.core.actor import rng_state
-from roleml.core.actor.actor import Actor, failures_of, mailbox_of, when_pickled
+from roleml.core.actor.actor import Actor, count_as_killed, failures_of, mailbox_of, when_pickled
 from roleml.core.actor.failures import FailureReport
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
@@ -105,14 +105,12 @@ class SimulatedProcess:
         self._outages_until_s = 0.0
         #: the reports of the processes before the current one, if anything had failed in them
         self._earlier_failures: list[FailureReport] = []
-        self._end_threads_at_kill: Callable[[Actor], None] = lambda actor: (
-            None
-        )  # real threads cannot be ended
+        self._end_threads: Callable[[Actor], None] = lambda actor: None  # real threads cannot be ended
         if device.crashes and is_clock_virtual():
             from roleml.simulation.actors import crashed_threads  # it needs the extra
 
             crashed_threads.prepare_for_crashes()
-            self._end_threads_at_kill = crashed_threads.end_threads_at_kill
+            self._end_threads = crashed_threads.end_threads
         self.actor = self._build_actor(config)
 
     @property
@@ -227,10 +225,11 @@ class SimulatedProcess:
         self._running = False
         self._has_crashed = True
         self._crashes_not_awaited += 1
+        count_as_killed(self.actor)  # first, since its calls fail from the next step on
+        self._end_threads(self.actor)
         if self._transport is not None:
             self._transport.crash()
         roles = list(self.actor.roles)
-        self._end_threads_at_kill(self.actor)
         self.actor.kill()
         begin_s, _ = self.device.running.interval(time_s)
         self._schedule(begin_s, self._restart)

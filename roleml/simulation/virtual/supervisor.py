@@ -165,7 +165,7 @@ class Supervisor:
             )
 
     def _deadlock_error(self, finding: str) -> DeadlockError:
-        """Return an error with the `finding`, the simulated time, each failed `run()`, and the threads' waits."""
+        """Return an error with the `finding`, the time, each failed `run()`, and the threads' waits."""
         failed_runs = [] if self._hosts is None else self._hosts.failed_runs
         lines = [f"earlier, {text}" for text in failed_runs[:MOST_WAITS]]
         lines += describe_waits(self._hosts)
