@@ -2,7 +2,7 @@
 
 - `envelope.py` defines a message's header, `codec/` encodes its body, and `signing.py` signs pickles.
 - `transport.py` has the contract of transports, and their URL schemes. `embedded.py` and `rabbitmq/`
-  implement it.
+  implement it. `task_store.py` lets the embedded broker keep tasks.
 - `mailbox.py` sends requests, `requests.py` waits for their replies, and `server.py` runs the handlers.
 - `presence.py` has the record of each peer, with its current incarnation.
 - `budget.py` limits the memory of waiting bodies, `concurrency.py` queues the tasks that wait for their turn,

@@ -251,9 +251,9 @@ class EmbeddedTransport(Transport):
                 copy = copy or copy_for_delivery(body)
                 self._put_into_queue(store, envelope, copy)
                 continue
-            if store is not None and envelope.kind is Kind.RESULT:  # even if its caller has left
-                store.acknowledge(envelope)
             absence = self._absence(envelope, target)
+            if store is not None and envelope.kind is Kind.RESULT and absence is not Absence.STOPPED:
+                store.acknowledge(envelope)  # even if the caller has left
             if absence is not None:
                 self._sender.returned(envelope, absence)
             elif target is not None:

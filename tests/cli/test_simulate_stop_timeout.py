@@ -12,7 +12,7 @@ from roleml.cli.main import main, parser
 from roleml.simulation import Experiment, run
 from roleml.simulation.python_child import child_stop_limit_s
 from tests.hosting.test_stops import Command
-from tests.programs import Program
+from tests.programs import Program, run_program
 
 APPLICATION = """
 import threading
@@ -30,6 +30,10 @@ class Uploader(rml.Role, rml.Runnable):
         self.stopped.wait()
         time.sleep(1.5)
         print("uploaded", flush=True)
+
+    @rml.Task(expand=True)
+    def ping(self, _):
+        pass
 
     def stop(self):
         self.stopped.set()
@@ -94,3 +98,14 @@ def test_the_time_must_be_finite_and_positive(seconds):
 def test_the_flag_leaves_the_abbreviations_of_others_alone():
     options = parser().parse_args(["simulate", "app.yaml", "--str", "--stac", "2", "--sto", "3"])
     assert (options.strict, options.stack, options.stop_timeout) == (True, 2, 3)
+
+
+@pytest.mark.posix
+@pytest.mark.cold_starts
+def test_actors_in_their_own_processes_get_that_time(tmp_path, broker_url):
+    write_application(tmp_path, "")
+    config = {"profiles": [{"name": "a"}], "roles": {"a": {"own": "uploads.Uploader"}}}
+    (tmp_path / "app.yaml").write_text(json.dumps(config))
+    flags = ["-c", "call a/own ping", "--processes", "--broker", broker_url, "--stop-timeout", "0.1"]
+    _, output = run_program(tmp_path, "roleml", "simulate", "app.yaml", "-q", *flags)
+    assert "stopped after waiting 0.1 s" in output

@@ -45,6 +45,10 @@ class Client(rml.Role):
             self.hang(self.id, {}, {})
         return "continued"
 
+    @rml.Task(expand=True)
+    def wait(self, _):
+        threading.Event().wait(5)
+
     @rml.Service(expand=True)
     def download(self, _):
         return bytes(100_000)
@@ -182,6 +186,11 @@ def test_roles_are_deployed_again_to_a_crashed_actor_in_a_new_process(
 def test_a_command_continues_when_its_crashed_actor_has_its_roles_again(folder: Path) -> None:
     changed = experiment(folder, CONDUCTED).changed(commands=["call c/client outlive"])
     assert run(changed.changed(actor={"checkpoint": "saved"})).result == "continued"
+
+
+def test_with_stored_tasks_a_command_runs_again_without_a_checkpoint(folder: Path) -> None:
+    config = CONDUCTED.replace("commands: [start]", "commands: [call c/client wait]\n  stored_tasks: true")
+    assert run(experiment(folder, config).changed(clock="virtual")).seconds == pytest.approx(1.3 + 5)
 
 
 def test_a_crashed_actor_with_its_own_roles_returns(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -118,6 +118,13 @@ def test_stored_tasks_are_rejected_with_workers(capsys):
     assert not Path("runs").exists()
 
 
+def test_rabbitmq_stores_tasks_for_workers_too(broker_url):
+    profiles = script("a", "returns"), script("b", "returns")
+    assert (
+        run(experiment(*profiles, clock="real", stored_tasks=True), workers=2, broker=broker_url).roles == 2
+    )
+
+
 def test_automatic_workers_are_one_process_with_stored_tasks():
     profiles = CENTER, script("device", "returns")
     outcome = run(experiment(*profiles, clock="real", stored_tasks=True), workers="auto")
