@@ -22,8 +22,8 @@ from roleml.virtual.callers import is_application
 
 #: Returns True for a thread that has to end, given its frames. Reading them takes time.
 Choice = Callable[[greenlet, Iterator[FrameType]], bool]
-#: The instruction of each frame of a waiting thread.
-_Place = tuple[tuple[CodeType, int], ...]
+#: The application's outermost frame, which tells a thread's jobs apart, and the instruction of each frame.
+_Place = tuple[FrameType | None, tuple[tuple[CodeType, int], ...]]
 
 
 @dataclass
@@ -114,7 +114,9 @@ def _frames_from(innermost: FrameType | None) -> Iterator[FrameType]:
 
 
 def _place_of(innermost: FrameType) -> _Place:
-    return tuple((frame.f_code, frame.f_lasti) for frame in _frames_from(innermost))
+    frames = list(_frames_from(innermost))
+    job = next(filter(is_application, reversed(frames)), None)
+    return job, tuple((frame.f_code, frame.f_lasti) for frame in frames)
 
 
 def _ends_when_woken(innermost: FrameType) -> bool:

@@ -90,6 +90,16 @@ class Script(rml.Role, rml.Runnable):
         with ThreadPoolExecutor() as executor:
             executor.submit(self.ticks).result()
 
+    def queues_jobs(self):
+        with ThreadPoolExecutor(1) as executor:
+            for _ in range(4):
+                executor.submit(self.tick_with_lock)
+
+    def tick_with_lock(self):
+        with LOCK:
+            time.sleep(2)
+            write_with_time("tick")
+
     def polls(self):
         for _ in range(5):
             with suppress(rml.HandlerError):

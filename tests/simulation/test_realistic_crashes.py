@@ -168,6 +168,11 @@ def test_a_call_at_the_moment_of_its_callers_crash_is_no_failure(seed):
     assert run(experiment(center, *callers, devices=devices, seed=seed), strict=True).warnings == []
 
 
+def test_each_queued_job_of_an_executor_releases_its_lock():
+    run_crashing_device("queues_jobs")
+    assert diary() == [f"tick {second}" for second in (2, 10, 12, 14, 16)]
+
+
 def test_a_loop_that_catches_the_crash_does_not_continue():
     run_crashing_device("catches_everything")
     assert diary() == [f"tick {second}" for second in (1, 2, 2.5, 9, 10, 11, 12, 13)]

@@ -26,7 +26,7 @@ def end_threads(actor: Actor) -> None:
 
 
 def _works_for(actor: Actor, roles: Collection[Role], thread: greenlet, frames: Iterator[FrameType]) -> bool:
-    """Return True if a thread runs the code of a killed actor's roles, and not only that of the runtime.
+    """Return True if a thread is in a role of a killed actor, or in other application code for it.
 
     A thread that a role has started has no context. It counts while it is in a method of that role.
     """
