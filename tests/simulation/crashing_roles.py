@@ -90,11 +90,26 @@ class Script(rml.Role, rml.Runnable):
         with ThreadPoolExecutor() as executor:
             executor.submit(self.ticks).result()
 
+    def queues_jobs(self):
+        with ThreadPoolExecutor(1) as executor:
+            for _ in range(4):
+                executor.submit(self.tick_with_lock)
+
+    def tick_with_lock(self):
+        with LOCK:
+            time.sleep(2)
+            write_with_time("tick")
+
     def polls(self):
         for _ in range(5):
             with suppress(rml.HandlerError):
                 self.call(CENTER, "sleep", {"seconds": 1})
             write_with_time("tick")
+
+    def calls_each_hour(self):
+        for _ in range(5):
+            time.sleep(3600)
+            self.call(CENTER, "sleep", {"seconds": 0})
 
     def catches_everything(self):
         for _ in range(5):
@@ -157,6 +172,10 @@ class Center(rml.Role):
         super().__init__()
         self.is_first = not Path("started").exists()
         Path("started").touch()
+
+    @rml.MemberHandler("device")
+    def on_device(self, member, change):
+        pass
 
     @rml.Service(expand=True)
     def sleep(self, _, seconds):

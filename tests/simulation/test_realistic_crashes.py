@@ -118,6 +118,13 @@ def test_stored_tasks_are_rejected_with_workers(capsys):
     assert not Path("runs").exists()
 
 
+def test_rabbitmq_stores_tasks_for_workers_too(broker_url):
+    profiles = script("a", "returns"), script("b", "returns")
+    assert (
+        run(experiment(*profiles, clock="real", stored_tasks=True), workers=2, broker=broker_url).roles == 2
+    )
+
+
 def test_automatic_workers_are_one_process_with_stored_tasks():
     profiles = CENTER, script("device", "returns")
     outcome = run(experiment(*profiles, clock="real", stored_tasks=True), workers="auto")
@@ -150,6 +157,20 @@ def test_the_work_of_a_crashed_actor_ends_at_the_crash(does, capsys):
     assert diary() == [f"tick {second}" for second in (1, 2, 9, 10, 11, 12, 13)]
     assert outcome.warnings == []
     assert capsys.readouterr() == ("", "")
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_call_at_the_moment_of_its_callers_crash_is_no_failure(seed):
+    """The news of the crash needs a new thread, during whose start the caller may run."""
+    devices = {"device.*": {"running": [[0, 3600], [7200, 14400], [18000, None]]}}
+    callers = [script(f"device{number}", "calls_each_hour") for number in range(8)]
+    center = {**CENTER, "relationships": {"device": [f"{each['name']}/{each['name']}" for each in callers]}}
+    assert run(experiment(center, *callers, devices=devices, seed=seed), strict=True).warnings == []
+
+
+def test_each_queued_job_of_an_executor_releases_its_lock():
+    run_crashing_device("queues_jobs")
+    assert diary() == [f"tick {second}" for second in (2, 10, 12, 14, 16)]
 
 
 def test_a_loop_that_catches_the_crash_does_not_continue():
