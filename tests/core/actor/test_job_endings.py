@@ -276,25 +276,21 @@ def test_an_error_that_asyncio_has_delivered_counts_as_read():
 def test_map_yields_all_results_if_the_callbacks_of_its_futures_are_late(actors, monkeypatch):
     start_worker(actors, "a")
     pool, late = boss(actors, "a").workers, queue.SimpleQueue()
-    # a future's callbacks only run when the loop waits for them
-    monkeypatch.setattr(concurrent.futures.Future, "_invoke_callbacks", lambda future: late.put(future))
     submit = pool._sender.submit
 
     def submit_and_finish(*arguments):
         future = submit(*arguments)
         wait_until(future.done)
+        future.when_done = late.put
         return future
 
-    def run_late_callbacks(items, timeout_s):
-        future = late.get(timeout=DEADLINE_S)
-        for callback in future._done_callbacks:
-            callback(future)
+    def take_after_late_callback(items, timeout_s):
+        late.get(timeout=DEADLINE_S)(None)
         return items.get(timeout=timeout_s)
 
     monkeypatch.setattr(pool._sender, "submit", submit_and_finish)
-    monkeypatch.setattr("roleml.core.actor.senders.worker_pool.take_within", run_late_callbacks)
+    monkeypatch.setattr("roleml.core.actor.senders.worker_pool.take_within", take_after_late_callback)
     assert list(pool.map("square", ({"n": n} for n in range(20)))) == [n * n for n in range(20)]
-    monkeypatch.undo()
 
 
 def test_map_raises_at_its_timeout_and_cancels_the_other_jobs(actors):
