@@ -7,10 +7,10 @@ number of members, and nothing takes longer because many jobs wait for their fir
 from __future__ import annotations
 
 import itertools
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, defaultdict
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Generic, NamedTuple, TypeVar, cast
+from typing import Generic, TypeVar, cast
 
 from roleml.core.context import RoleInstanceID
 
@@ -34,14 +34,10 @@ class Standing(IntEnum):
     """It gets no job until it has answered."""
 
 
-class _Place(NamedTuple):
-    """The order in which members with a free slot get jobs, the lowest first."""
-
-    #: its standing; `READY` for a suspect member, and `SUSPECT` for a worse one that has a session
-    tier: Standing
-    load: int
-    is_suspect: bool
-
+#: The order in which members with a free slot get jobs, the lowest first: a tier, the number of running jobs,
+#: and whether it loses ties. The tier is `READY` for a ready or suspect member, `SUSPECT` for a worse one that
+#: has a session, and otherwise its standing.
+_Place = tuple[Standing, int, bool]
 
 _READY, _SUSPECT = Standing.READY, Standing.SUSPECT  # each job reads these, and an enum is slow
 
@@ -96,7 +92,7 @@ class JobQueue(Generic[J]):
         self._requeued: dict[int, J] = {}
         self._members: dict[RoleInstanceID, _Member[J]] = {}
         #: by their places: the members that can take a job, the longest idle one first
-        self._free: dict[_Place, OrderedDict[_Member[J], None]] = {}
+        self._free = defaultdict[_Place, OrderedDict[_Member[J], None]](OrderedDict)
         #: the members that may have both a parked job and a free slot
         self._may_unpark = OrderedDict[_Member[J], None]()
         #: counts the members that are not suspended
@@ -191,7 +187,8 @@ class JobQueue(Generic[J]):
                 return self._start(job, member)
         while self._free and (self._requeued or self._waiting):
             place = min(self._free)
-            if place.tier > _SUSPECT and self._is_avoided(place.tier):
+            tier = place[0]
+            if tier > _SUSPECT and self._is_avoided(tier):
                 return None
             job = self._pop_first()
             if job.affinity is None:
@@ -282,7 +279,7 @@ class JobQueue(Generic[J]):
             if not self._free[old]:
                 del self._free[old]
         if new is not None:
-            self._free.setdefault(new, OrderedDict())[member] = None
+            self._free[new][member] = None
             if member.parked:
                 self._may_unpark[member] = None
         member.place = new
@@ -292,12 +289,12 @@ class JobQueue(Generic[J]):
         if standing is None or load >= self._slots:
             return None
         if standing <= _SUSPECT:
-            return _Place(_READY, load, standing is _SUSPECT)
+            return _READY, load, standing is _SUSPECT
         if standing is Standing.HELD:
             return None
         if member.affinities:
-            return _Place(_SUSPECT, load, standing is Standing.RESTING)
-        return None if standing is Standing.RESTING else _Place(standing, load, is_suspect=False)
+            return _SUSPECT, load, standing is Standing.RESTING
+        return None if standing is Standing.RESTING else (standing, load, False)
 
 
 def _order_for_sessions(member: _Member[J]) -> tuple[int, ...]:
@@ -308,5 +305,7 @@ def _order_for_sessions(member: _Member[J]) -> tuple[int, ...]:
 
 def without(items: tuple[T, ...], item: T) -> tuple[T, ...]:
     """Return a tuple without the first occurrence of one of its items."""
+    if len(items) == 1:  # as with nearly each job
+        return ()
     index = items.index(item)
     return items[:index] + items[index + 1 :]
