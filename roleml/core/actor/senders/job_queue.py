@@ -35,8 +35,8 @@ class Standing(IntEnum):
 
 
 #: The order in which members with a free slot get jobs, the lowest first: a tier, the number of running jobs,
-#: and whether it loses ties. The tier is `READY` for a ready or suspect member, `SUSPECT` for a worse one that
-#: has a session, and otherwise its standing.
+#: and whether it loses ties. The tier is `READY` for a ready or suspect member, `SUSPECT` for a worse one
+#: that has a session, and otherwise its standing.
 _Place = tuple[Standing, int, bool]
 
 _READY, _SUSPECT = Standing.READY, Standing.SUSPECT  # each job reads these, and an enum is slow
