@@ -146,6 +146,7 @@ NOT_SEEN = {
     "RemoteTraceback": "the cause of another error, from another actor",
     "WorkerError": "the cause of another error, from a loader's worker",
     "MissingItemError": "a batch leaves out the item that is None",
+    "SimulatedCrash": "it unwinds the threads of a crashed actor, whose failures do not count",
     "SwappedDimensionsError": "it ends the trial of a module, which the short form reports as a ConfigError",
     "TransferError": "an invalid transfer, which the receiver rejects",
     "UnreachableQuorumError": "a round gives up; the coordinator ends the run with its text as the reason",

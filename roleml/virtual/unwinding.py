@@ -18,12 +18,15 @@ import gevent
 from greenlet import getcurrent, greenlet
 
 from roleml.shared.waiting import SimulatedCrash
-from roleml.virtual.callers import is_application
+from roleml.virtual.callers import is_application, package_of
 
 #: Returns True for a thread that has to end, given its frames. Reading them takes time.
 Choice = Callable[[greenlet, Iterator[FrameType]], bool]
 #: The application's outermost frame, which tells a thread's jobs apart, and the instruction of each frame.
 _Place = tuple[FrameType | None, tuple[tuple[CodeType, int], ...]]
+#: These methods of `threading` let others run for a turn. An exception in them would break a pool or a
+#: queue, which the remaining threads may share.
+_ATOMIC_STEPS = {"start", "_is_owned", "_acquire_restore"}
 
 
 @dataclass
@@ -35,6 +38,8 @@ class _Ending:
     places: dict[greenlet, set[_Place]] = field(default_factory=dict)
 
     def includes(self, thread: greenlet, innermost: FrameType) -> bool:
+        if thread.parent is None:  # the main thread, which may already be stopping the run
+            return False
         return any(is_chosen(thread, _frames_from(innermost)) for is_chosen in self.choices)
 
 
@@ -122,9 +127,8 @@ def _place_of(innermost: FrameType) -> _Place:
 def _ends_when_woken(innermost: FrameType) -> bool:
     """Return False for a thread that may continue until its next wait, at the same moment.
 
-    RoleML's own handlers notice a crash by themselves, and their turns are part of a seed's order. An
-    exception in `Thread.start` would break the pool that all actors share.
+    RoleML's own handlers notice a crash by themselves, and their turns are part of a seed's order.
     """
     frames = list(_frames_from(innermost))
-    starts_thread = any(frame.f_code is threading.Thread.start.__code__ for frame in frames)
-    return any(map(is_application, frames)) and not starts_thread
+    steps = {frame.f_code.co_name for frame in frames if package_of(frame) == "threading"}
+    return any(map(is_application, frames)) and steps.isdisjoint(_ATOMIC_STEPS)

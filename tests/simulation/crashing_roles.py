@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import queue
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,7 @@ import roleml.essentials as rml
 CENTER = rml.RoleInstanceID("center", "center")
 #: all simulated processes share it, like a lock of a library
 LOCK = threading.Lock()
+QUEUE = queue.Queue()
 
 
 def write(*words):
@@ -165,6 +167,18 @@ class Script(rml.Role, rml.Runnable):
 
     def hangs(self):
         self.stopped.wait()
+
+
+class Signaller(rml.Role, rml.Runnable):
+    """A role whose `stop()` fills the queue for which the same role of another actor waits."""
+
+    def run(self):
+        QUEUE.get()
+        write_with_time(self.id)
+
+    def stop(self):
+        for _ in range(2):
+            QUEUE.put(None)
 
 
 class Center(rml.Role):

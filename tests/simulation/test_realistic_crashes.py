@@ -173,6 +173,12 @@ def test_each_queued_job_of_an_executor_releases_its_lock():
     assert diary() == [f"tick {second}" for second in (2, 10, 12, 14, 16)]
 
 
+def test_a_crash_does_not_break_a_queue_that_is_being_filled():
+    profiles = [{"name": name, "roles": {"own": f"{ROLES}.Signaller"}} for name in "ab"]
+    run(experiment(*profiles, devices={"a": {"running": [[0, 1]]}}), strict=True)
+    assert diary() == ["b/own 1"]
+
+
 def test_a_loop_that_catches_the_crash_does_not_continue():
     run_crashing_device("catches_everything")
     assert diary() == [f"tick {second}" for second in (1, 2, 2.5, 9, 10, 11, 12, 13)]
