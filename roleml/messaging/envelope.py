@@ -75,9 +75,10 @@ def with_remark(error: Exception, remark: str) -> Exception:
 
 
 @lru_cache(maxsize=4096)
-def addressee_mark(incarnation: str) -> int:
-    """Return the `sequence` of a task that is meant for this process alone. It fits a 32-bit header."""
-    return zlib.crc32(incarnation.encode(errors="surrogatepass")) % (2**31 - 1) + 1
+def addressee_mark(incarnation: str, role_mark: int) -> int:
+    """Return the `sequence` of a task that is meant for one process, and with a mark for one role object."""
+    name = f"{incarnation}/{role_mark}"
+    return zlib.crc32(name.encode(errors="surrogatepass")) % (2**31 - 1) + 1  # it fits a 32-bit header
 
 
 def remark_of(error: BaseException) -> str:
@@ -95,7 +96,7 @@ class Envelope(NamedTuple):
     ``note`` is for accounting. ``incarnation`` names the sending process in a ``CONTROL``, in a task of a
     pool or a latest value, and in their answers.
 
-    In a pool's task, ``sequence`` is the `addressee_mark` of the process that may run it.
+    In a pool's task, ``sequence`` is the `addressee_mark` of those who may run it.
     In an answer, it is a process mark, by which the caller notices a restart, or 0 for none.
     An answer's ``key`` is the remark of a `Remarked` value.
     """

@@ -30,7 +30,6 @@ from roleml.messaging.envelope import (
     Failure,
     FailureKind,
     Kind,
-    addressee_mark,
     with_remark,
 )
 from roleml.messaging.exceptions import (
@@ -277,19 +276,19 @@ class Mailbox:
         content: Any,
         key: str = "",
         *,
-        process: str | None = None,
+        addressee: int | None = None,
     ) -> list[Pending]:
         """Send the same request to several targets, without waiting. Its content is encoded and sent once.
 
-        With a `process`, `Pending.process` and `Pending.role_mark` tell who has answered, and a restart
-        causes no warning. Unless `process` is empty, a task is a *job*: any other process of its target
-        declines it, and a restart of this actor cancels it.
+        With an `addressee`, `Pending.process` and `Pending.role_mark` tell who has answered, and a restart
+        causes no warning. If that is an `addressee_mark` instead of 0, a task is a *job*: a successor of its
+        target declines it, and a restart of this actor cancels it.
 
         Raises:
             EncodeError: the content cannot be sent. Nothing was sent.
         """
         with self._traced(kind, source, targets, channel) as trace:
-            return self._send_request(kind, source, targets, channel, content, trace, key, process)
+            return self._send_request(kind, source, targets, channel, content, trace, key, addressee)
 
     def copy_with_size(self, content: Any) -> tuple[Any, int]:
         """Return the content as another actor would get it, and its bytes. May raise ``CodecError``."""
@@ -352,7 +351,7 @@ class Mailbox:
         content: Any,
         trace: str,
         key: str = "",
-        process: str | None = None,
+        addressee: int | None = None,
     ) -> list[Pending]:
         pendings, remote = [], []
         for target in targets:
@@ -361,7 +360,7 @@ class Mailbox:
                 ask = partial(self.probe, target[0], [target[1]])
                 wait_for_old_callee(task, ask)
             pending = self._requests.new(kind, source, target, channel, key)
-            pending.identifies = process is not None
+            pending.identifies = addressee is not None
             pendings.append(pending)
             if target[0] != self.name:
                 remote.append(pending)
@@ -369,9 +368,9 @@ class Mailbox:
         if body is not None and (self.account.is_active or current_purpose.get()):
             self._begin_calls(remote, 0 if kind is Kind.CONTROL else sent_bytes(content, body), trace)
         envelopes = []
-        asks_process = kind is Kind.CONTROL or process is not None
+        asks_process = kind is Kind.CONTROL or addressee is not None
         sender = self.transport.incarnation if asks_process else ""  # the answer then names its own sender
-        mark = addressee_mark(process) if process else 0
+        mark = addressee or 0
         try:
             self._requests.add(pendings)
             for pending in remote:
@@ -582,7 +581,7 @@ class Mailbox:
 
     def probe_role(self, role: Address) -> Pending:
         """Work like `probe` for one role. Unless that is of an earlier release, the answer has its mark."""
-        (pending,) = self.post(Kind.CONTROL, (self.name, ""), [role], IN_SERVICE, [role[1]], process="")
+        (pending,) = self.post(Kind.CONTROL, (self.name, ""), [role], IN_SERVICE, [role[1]], addressee=0)
         return pending
 
     def process_of(self, actor: str) -> str:

@@ -188,9 +188,7 @@ class Server:
         held: _Held = [body]
         job = partial(serve, envelope, cancellation, held, serving)
         if cancellation is not None and cancellation.owner and self._is_for_predecessor(envelope):
-            held[0] = with_remark(
-                InvocationRefusedError("the job was meant for another process"), NOT_STARTED
-            )
+            held[0] = with_remark(InvocationRefusedError("the job was meant for a predecessor"), NOT_STARTED)
         elif self._limits and cancellation is not None:
             limit = self._limits.get((envelope.target[1], envelope.channel))
             if limit is not None:
@@ -198,7 +196,10 @@ class Server:
         self._executor.submit((envelope.source, envelope.target), job, computes=envelope.kind is Kind.TASK)
 
     def _is_for_predecessor(self, job: Envelope) -> bool:
-        return job.sequence != addressee_mark(self._transport.incarnation)
+        process, role_mark = self._transport.incarnation, self.role_marks.get(job.target[1], 0)
+        return job.sequence != addressee_mark(process, 0) and job.sequence != addressee_mark(
+            process, role_mark
+        )
 
     def record_caller(self, request: Envelope) -> bool:
         """Record the process of a delivered request. Return True if its actor may have restarted."""

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from concurrent.futures import Future
 from contextlib import ExitStack
 from functools import partial
+from typing import Any
 
 from roleml.core.actor.actor import (
     Actor,
@@ -16,8 +19,8 @@ from roleml.core.actor.actor import (
     await_member_handlers,
     count_handled,
     failures_of,
-    has_busy_senders,
     mailbox_of,
+    senders_of,
 )
 from roleml.core.actor.error_translation import is_cancellation, is_unreachable
 from roleml.core.actor.failures import FailureReport, HandlerFailure, unnoticed_failures
@@ -31,6 +34,9 @@ from roleml.messaging.requests import Pending
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import add_note
 from roleml.shared.interfaces import Runnable
+from roleml.shared.units import counted
+
+logger = logging.getLogger("roleml.managers.task")
 
 #: The interval at which a wait looks for failed handlers, which notify nobody.
 _CHECK_S = 0.05
@@ -119,15 +125,31 @@ class PrivateActors:
         with self.changed:
             self.changed.wait_for(lambda: finite <= self.ended_runs.keys(), deadline.next_wait_s())
             has_endless_run = not self._runnables.keys() <= self.ended_runs.keys()
+        jobs = [job for actor in self._actors.values() for job in senders_of(actor).unfinished_futures()]
         self._await_work(Deadline(_BRIEF_S) if has_endless_run else deadline)
-        return not deadline.exhausted
+        is_in_time = not deadline.exhausted
+        self._await_jobs(jobs, deadline)
+        return is_in_time
+
+    def _await_jobs(self, jobs: Collection[Future[Any]], deadline: Deadline) -> None:
+        """Wait for some jobs while a member can run them, and warn of those that the stop will cancel."""
+        while not all(job.done() for job in jobs) and self._are_senders_busy() and not deadline.exhausted:
+            time.sleep(_CHECK_S)
+        if unfinished := sum(not job.done() for job in jobs):
+            logger.warning(
+                "the end of hosted() cancels %s of a WorkerPool; wait for their futures within the block",
+                counted(unfinished, "unfinished job"),
+            )
+
+    def _are_senders_busy(self) -> bool:
+        return any(senders_of(actor).are_busy for actor in self._actors.values())
 
     def _await_work(self, deadline: Deadline) -> None:
         """Wait until a pass over all actors finds no work, since work may go from role to role."""
         actors = self._actors.values()
         while not deadline.exhausted:
             handled = sum(map(count_handled, actors))
-            was_busy = any(map(has_busy_senders, actors))
+            was_busy = self._are_senders_busy()
             for actor in actors:
                 for task in _unanswered_tasks(actor):
                     task.wait(deadline.next_wait_s())

@@ -6,6 +6,8 @@ import json
 import re
 from collections import Counter
 
+import pytest
+
 from tests.programs import run_program
 
 HEAD = """
@@ -64,6 +66,46 @@ class Search(rml.Role, rml.Runnable):
 def test_a_cut_off_member_keeps_its_job_and_the_first_answer_wins(tmp_path):
     shown, _ = simulate(tmp_path, ONE_LONG_JOB, "ab", {"a": outages((10, 40), (50, 80), (90, 120))})
     assert shown == ["begin a", "begin b", "result a", "cancel b"]
+
+
+FAILING_DURING_CUT = """
+class Worker(rml.Role):
+    @rml.Task(expand=True)
+    def train(self, caller, error):
+        show(f"begin {self.profile.name}")
+        time.sleep(20)
+        if error == "own" and self.profile.name == "a":
+            raise ValueError("wrong")
+        self.call_task(caller, "batch", wait=False).result(10)
+        time.sleep(100)
+        return f"result {self.profile.name}"
+
+class Search(rml.Role, rml.Runnable):
+    workers = rml.WorkerPool("worker", attempts=2)
+
+    @rml.Task(expand=True)
+    def batch(self, caller):
+        pass
+
+    def run(self):
+        time.sleep(5)
+        job = self.workers.submit("train", {"error": ERROR})
+        show(job.exception().remote_type if job.exception() else job.result())
+"""
+
+
+@pytest.mark.parametrize(
+    ("error", "workers", "expected"),
+    [
+        ("timeout", "ab", ["begin a", "begin b", "result b"]),
+        ("own", "ab", ["begin a", "begin b", "result b"]),
+        ("timeout", "a", ["begin a", "begin a", "result a"]),
+        ("own", "a", ["begin a", "ValueError"]),
+    ],
+)
+def test_an_error_that_a_cut_may_have_caused_does_not_fail_the_job(tmp_path, error, workers, expected):
+    source = f"ERROR = {error!r}\n{FAILING_DURING_CUT}"
+    assert simulate(tmp_path, source, workers, {"a": outages((10, 60))})[0] == expected
 
 
 def test_the_members_of_a_rack_that_fails_together_cost_one_attempt(tmp_path):
@@ -181,8 +223,10 @@ class Search(rml.Role, rml.Runnable):
         show(round(time.monotonic() - began_s))
         self.model.flush()
 """
-    devices = {"slow": {"down_mbps": 0.08}, "fast": {"down_mbps": 0.8}}
-    assert simulate(tmp_path, source, ["slow", "fast"], devices)[0] == [["fast"], 10]
+    devices = {"slow": {"down_mbps": 0.08}, "fast": {"down_mbps": 0.2}}
+    shown, output = simulate(tmp_path, source, ["slow", "fast"], devices)
+    assert shown == [["fast"], 40]
+    assert "4 jobs cannot start, since slow/worker has yet to take the value of lab/search.model" in output
 
 
 def test_a_member_with_a_hanging_job_is_avoided(tmp_path):

@@ -19,6 +19,7 @@ from roleml.core.actor.group.calls import GroupMode
 from roleml.core.actor.native import NATIVE_ROLE_NAME, NativeRole
 from roleml.core.actor.parts import make_mailbox, wire
 from roleml.core.actor.reports import Report
+from roleml.core.actor.senders.declaration import Senders
 from roleml.core.actor.shutdown import LAST_MOMENT_S, Shutdown
 from roleml.core.actor.starting import MemberWait
 from roleml.core.context import ActorProfile, Context, RoleInstanceID, as_instance, check_name
@@ -720,9 +721,9 @@ def await_handlers(actor: BaseActor, deadline: Deadline) -> None:
             control.await_executions(deadline)
 
 
-def has_busy_senders(actor: BaseActor) -> bool:
-    """Return True while a `WorkerPool` or `LatestValue` of an actor has work for an online member."""
-    return actor._parts.senders.are_busy
+def senders_of(actor: BaseActor) -> Senders:
+    """Return the senders of an actor's pools and latest values."""
+    return actor._parts.senders
 
 
 def count_handled(actor: BaseActor) -> int:

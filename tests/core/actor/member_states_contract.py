@@ -9,7 +9,6 @@ import pytest
 import roleml.essentials as rml
 from roleml.core.actor.senders import job_sender
 from roleml.core.actor.senders.latest_value import LARGE_BYTES
-from roleml.messaging.transport import Presence
 from tests.actors import DEADLINE_S, at, wait_until
 from tests.core.actor.senders_contract import (
     Worker,
@@ -51,6 +50,18 @@ class MemberStatesContract:
         assert [second.next_start()[1] for _ in range(2)] == [1, 3]
         assert second.began.empty()
 
+    def test_a_replaced_role_runs_no_job_before_it_has_the_value(self, actors, monkeypatch):
+        actor = start_worker(actors, "a", holds=False).base
+        role = boss(actors, "a", attempts=1)
+        role.policy.publish({"version": 1})
+        assert role.policy.flush(DEADLINE_S)
+        monkeypatch.setattr(role.workers._sender._roster, "add_members", lambda *_: None)
+        actor.stop_role("worker")
+        actor.add_role("worker", second := Worker(holds=False))
+        actor.start_role("worker")
+        assert result(role.workers.submit("square", {"n": 3})) == 9
+        assert [second.next_start()[1] for _ in range(2)] == [1, 3]
+
     def test_a_crash_costs_an_attempt_even_if_only_the_successor_reveals_it(self, actors, monkeypatch):
         first = start_worker(actors, "a")
         role = boss(actors, "a", attempts=1)
@@ -70,8 +81,7 @@ class MemberStatesContract:
         role = boss(actors, "a")
         role.policy.publish({"version": 1}, LARGE)
         assert role.policy.flush(DEADLINE_S)
-        worker.base._mailbox.transport.announce(Presence.READY)
-        wait_until(lambda: role.workers._sender._roster.identity(worker.id).role_mark)
+        role.workers._sender._roster.add_members([worker.id])  # as after each of its announcements
         assert role.policy.flush(DEADLINE_S)
         assert result(role.workers.submit("square", {"n": 2})) == 4
         assert worker.versions == [1]

@@ -126,6 +126,7 @@ def test_a_dropped_map_is_named_immediately_unless_its_loop_has_begun(actors, ca
     start_worker(actors, "a")
     role = boss(actors, "a")
     assert next(role.workers.map("square", [{"n": 2}, {"n": 3}])) == 4
+    role.workers.map("square", [])
     assert complaints(caplog) == []
     role.workers.map("square", [{"n": 1}])
     role.base.stop()
@@ -200,18 +201,21 @@ def test_a_stop_ends_the_flushes_of_a_run(actors, monkeypatch, timeout_s):
 
 def test_a_run_may_still_flush_a_last_value_during_its_stop(actors, monkeypatch):
     def run(role):
-        role.workers.submit("hold", {"n": 0}).add_done_callback(lambda _: is_stopping.set())
         assert is_stopping.wait(DEADLINE_S)
-        wait_until(lambda: role.policy._sender._is_stopping)
-        worker.released.set()
         role.policy.publish({"version": "last"})
         flushed.append(role.policy.flush())
 
+    def stop(role):
+        is_stopping.set()
+        wait_until(lambda: role.policy._sender._flushes_of_run)
+
     monkeypatch.setattr(latest_value, "LAST_FLUSH_S", DEADLINE_S)
     flushed, is_stopping, worker = [], threading.Event(), start_worker(actors, "a")
-    role, _ = start_search(actors, run, stop=lambda _: None)
-    worker.next_start()
-    assert role.base.stop()
+    role, _ = start_search(actors, run, stop=stop)
+    stopping = in_thread(role.base.stop)
+    wait_until(lambda: role.policy._sender._is_stopping)
+    worker.released.set()
+    assert stopping.result(DEADLINE_S)
     assert (flushed, worker.versions) == ([True], ["last"])
 
 
@@ -232,6 +236,30 @@ def test_hosted_runs_all_queued_jobs_and_raises_the_failure_of_the_last():
         for n in [*range(199), -1]:
             search.role.workers.submit("square", {"n": n})
     assert worker.began.qsize() == 200
+
+
+def test_hosted_runs_the_queued_jobs_of_a_role_whose_run_lasts_until_its_stop(monkeypatch):
+    class Service(Search, rml.Runnable):
+        is_stopped = threading.Event()
+
+        def run(self):
+            self.is_stopped.wait(DEADLINE_S)
+
+        def stop(self):
+            self.is_stopped.set()
+
+    monkeypatch.setattr("roleml.testing.private_actors.GRACE_S", DEADLINE_S)
+    monkeypatch.setattr("roleml.testing.private_actors.PrivateActors._await_work", lambda *_: None)
+    with hosted(Service(), members={"worker": [Worker()]}) as service:
+        futures = [service.role.workers.submit("square", {"n": n}) for n in range(200)]
+    assert list(map(result, futures)) == [n * n for n in range(200)]
+
+
+def test_hosted_warns_of_the_jobs_that_it_cancels(caplog):
+    with hosted(Search(), members={"worker": []}) as search:
+        futures = [search.role.workers.submit("square", {"n": n}) for n in range(2)]
+    assert all(future.cancelled() for future in futures)
+    assert complaints(caplog)[0].startswith("the end of hosted() cancels 2 unfinished jobs of a WorkerPool")
 
 
 def test_hosted_finishes_jobs_that_callbacks_submit_and_the_latest_value():

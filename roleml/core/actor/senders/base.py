@@ -5,7 +5,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
+from concurrent.futures import Future
 from functools import partial
+from typing import Any
 
 from roleml.core.actor.senders.roster import Listener, Roster
 from roleml.messaging.requests import Pending
@@ -44,7 +46,14 @@ class Sender(Listener, ABC):
         with self._lock:
             return self._has_work() or bool(self._steps)
 
+    def unfinished_futures(self) -> list[Future[Any]]:
+        """Return the futures of its waiting and running jobs."""
+        return []
+
     # the end of the role
+
+    def expect_stop(self) -> None:
+        """Record that the role's ``stop()`` is about to be called. `stop_waits` follows that."""
 
     def record_return_of_run(self) -> None:
         """Record that the role's ``run()`` has returned by itself."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from concurrent.futures import CancelledError
+from concurrent.futures import CancelledError, Future
 from itertools import chain
 from typing import Any, Generic, TypeVar
 
@@ -83,7 +83,14 @@ class Senders:
     @property
     def are_busy(self) -> bool:
         """True while any sender has work that needs no further member."""
-        return any(sender.is_busy for senders in list(self._by_role.values()) for sender in senders)
+        return any(sender.is_busy for sender in self._all())
+
+    def unfinished_futures(self) -> list[Future[Any]]:
+        """Return the futures of the waiting and running jobs of all pools."""
+        return [future for sender in self._all() for future in sender.unfinished_futures()]
+
+    def _all(self) -> list[Sender]:
+        return list(chain.from_iterable(self._by_role.copy().values()))
 
     def record_return_of_run(self, name: str) -> None:
         """Record that a role's ``run()`` has returned, unless it was asked to."""
@@ -93,8 +100,9 @@ class Senders:
 
     def expect_stop(self, name: str) -> None:
         """Record that a role's ``run()`` is about to be stopped."""
-        if name in self._by_role:
+        for sender in self._by_role.get(name, ()):
             self._stopping.add(name)
+            sender.expect_stop()
 
     def stop_waits(self, name: str) -> None:
         """See `Sender.stop_waits`."""
@@ -113,7 +121,7 @@ class Senders:
 
     def reset_after_fork(self, *, is_copy: bool) -> None:
         renew_locks(*chain.from_iterable(self._rosters.values()))
-        for sender in chain.from_iterable(self._by_role.values()):
+        for sender in self._all():
             sender.reset_after_fork(is_copy=is_copy)
 
     def describe_waits(self) -> list[dict[str, Any]]:

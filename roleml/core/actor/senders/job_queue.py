@@ -106,8 +106,10 @@ class JobQueue(Generic[J]):
 
     @property
     def stalled_jobs(self) -> int:
-        """The number of waiting jobs if each member is suspended, resting or held, and otherwise 0."""
-        if self._standings[_READY] or self._count_members(up_to=Standing.DOWNLOADING):  # the first is quicker
+        """The number of waiting jobs if no member could take one even with a free slot, and otherwise 0."""
+        if self._standings[_READY]:  # the usual case
+            return 0
+        if self._count_members(up_to=Standing.LOADING) or self._standings[Standing.DOWNLOADING] == 1:
             return 0
         return len(self._waiting) + len(self._requeued)
 

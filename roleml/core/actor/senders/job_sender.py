@@ -8,13 +8,22 @@ import logging
 import time
 from collections import deque
 from collections.abc import Collection, Reversible
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
 
 from roleml.core.actor.senders.base import Send, Sender
 from roleml.core.actor.senders.job_future import JobFuture, PoolStoppedError
 from roleml.core.actor.senders.job_queue import Affinity, JobQueue, QueuedJob, without
-from roleml.core.actor.senders.outlet import Outcome, TaskFailure, is_answer, is_from_successor
+from roleml.core.actor.senders.outlet import (
+    Identity,
+    Outcome,
+    TaskFailure,
+    has_failed_in_call,
+    is_answer,
+    is_from_successor,
+)
 from roleml.core.actor.senders.roster import Pool, Roster
 from roleml.core.context import RoleInstanceID
 from roleml.core.executions import executions_here
@@ -56,11 +65,11 @@ class _Attempt:
     """One call of a job's task. The request is missing while it is being sent."""
 
     member: RoleInstanceID
-    #: the id of the process that it is meant for, if that is known
-    process: str
+    addressee: Identity
     task: Pending | None = None
     #: true from the loss of its member until the return of the same process
     is_cut_off: bool = False
+    was_cut_off: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -214,7 +223,7 @@ class JobSender(Sender, Pool):
         if job is None:
             return None
         member = job.members[-1]
-        attempt = _Attempt(member, self._roster.identity(member).process)
+        attempt = _Attempt(member, self._roster.identity(member))
         job.attempts += (attempt,)
         return partial(job.context.run, self._send, job, attempt)
 
@@ -232,7 +241,7 @@ class JobSender(Sender, Pool):
 
     def _send(self, job: _Job, attempt: _Attempt) -> None:
         try:
-            (task,) = self.outlet.post([attempt.member], job.channel, job.message, attempt.process)
+            (task,) = self.outlet.post([attempt.member], job.channel, job.message, attempt.addressee)
         except KeyboardInterrupt:
             with self._lock:
                 if attempt in job.attempts:
@@ -261,7 +270,7 @@ class JobSender(Sender, Pool):
     def _handle_ended_task(self, job: _Job, attempt: _Attempt, task: Pending) -> None:
         if attempt not in job.attempts:
             return
-        outcome = self.outlet.outcome_of(task, attempt.process)
+        outcome = self.outlet.outcome_of(task, attempt.addressee.process)
         with self._lock:
             if attempt not in job.attempts:
                 return
@@ -275,15 +284,24 @@ class JobSender(Sender, Pool):
             elif self._is_from_other_instance(job, task):
                 self._break_sessions(self._queue.break_session(_session_of(job)))
                 return
-            else:
-                self._take_answer(job, attempt, task)
+            elif not self._take_answer(job, attempt, task):
+                return
         if outcome is Outcome.ABANDONED:
             job.future.cancel()
         else:
             self._complete(job.future, task)
 
-    def _take_answer(self, job: _Job, attempt: _Attempt, task: Pending) -> None:
-        """Remove an answered job, and cancel its other attempts. Its future has yet to be completed."""
+    def _take_answer(self, job: _Job, attempt: _Attempt, task: Pending) -> bool:
+        """Remove an answered job, and cancel its other attempts. Its future has yet to be completed.
+
+        Returns False if the job goes on instead, since a cut may have caused the error of this attempt.
+        """
+        if attempt.was_cut_off and task.error is not None:
+            runs_elsewhere = any(not each.is_cut_off for each in job.attempts if each is not attempt)
+            if runs_elsewhere or has_failed_in_call(task):
+                self._resume(job, attempt)
+                self._repeat(job, attempt, is_lost=False)
+                return False
         for other in job.attempts:
             if other is not attempt:
                 self._end_attempt(job, other)
@@ -294,6 +312,7 @@ class JobSender(Sender, Pool):
         elif rest_s := self._roster.record_failure(attempt.member, self):
             text = f"{self.title} lets {attempt.member} rest for {rest_s:g} s, since its jobs keep failing"
             self._in_background(partial(self._log, logging.WARNING, text))
+        return True
 
     @staticmethod
     def _is_from_other_instance(job: _Job, task: Pending) -> bool:
@@ -356,9 +375,10 @@ class JobSender(Sender, Pool):
         self.rank(member)
         process = self._roster.identity(member).process
         for job, attempt in self._attempts_at(member):
-            if attempt.process != "" and attempt.process == process:
+            is_addressed = attempt.addressee.process != ""
+            if is_addressed and attempt.addressee.process == process:
                 self._resume(job, attempt)
-            elif attempt.process != "" or attempt.is_cut_off:
+            elif is_addressed or attempt.is_cut_off:
                 self._repeat(job, attempt, is_lost=False)
 
     def _resume(self, job: _Job, attempt: _Attempt) -> None:
@@ -380,16 +400,15 @@ class JobSender(Sender, Pool):
     def _take_waiting_answer(self, job: _Job, attempt: _Attempt) -> None:
         """Complete a running job if its answer has arrived, since the news of a stop may overtake that."""
         task = attempt.task
-        if task is None or not is_answer(task) or is_from_successor(task, attempt.process):
+        if task is None or not is_answer(task) or is_from_successor(task, attempt.addressee.process):
             return
-        if not self._is_from_other_instance(job, task):
-            self._take_answer(job, attempt, task)
+        if not self._is_from_other_instance(job, task) and self._take_answer(job, attempt, task):
             self._in_background(partial(self._complete, job.future, task))
 
     def cut_off(self, member: RoleInstanceID) -> None:
         for job, attempt in self._attempts_at(member):
             if not attempt.is_cut_off:
-                attempt.is_cut_off = True
+                attempt.is_cut_off = attempt.was_cut_off = True
                 self._offer_again(job, attempt, is_lost=True)
 
     def drop(self, member: RoleInstanceID) -> None:
@@ -469,6 +488,9 @@ class JobSender(Sender, Pool):
 
     def record_return_of_run(self) -> None:
         self._last_left_job = max((job.number for job in self._unfinished_jobs()), default=0)
+
+    def unfinished_futures(self) -> list[Future[Any]]:
+        return [job.future for job in self._unfinished_jobs()]
 
     def stop_waits(self) -> None:
         self._is_stopping = True

@@ -72,9 +72,9 @@ class ValueSender(Sender):
         self._holders: dict[RoleInstanceID, Identity] = {}
         #: the online members that have failed to take the latest value
         self._failed: set[RoleInstanceID] = set()
-        #: the deadlines of the waits in `flush` that a stop must end
-        self._flushes_of_run: set[Deadline] = set()
-        self._is_stopping = self._is_closed = False
+        #: for each wait in `flush` outside of handlers: the seconds for which it may outlast `stop_waits`
+        self._flushes_of_run: dict[Deadline, float] = {}
+        self._expects_stop = self._is_stopping = self._is_closed = False
 
     def publish(self, message: Message) -> None:
         """See `LatestValue.publish`."""
@@ -191,6 +191,8 @@ class ValueSender(Sender):
             self._holders[member] = identity_in(task)
         if member not in self._online:
             return
+        if not delivery.version_at_return:
+            self._roster.complete_identity(member, identity_in(task))
         is_from_present_role = not delivery.version_at_return or self._is_present(member, identity_in(task))
         if is_from_present_role and delivery.version >= delivery.version_at_return:
             self._roster.record_value(member, self)
@@ -258,14 +260,14 @@ class ValueSender(Sender):
         if task is not None:
             task.when_cancelled(wake)
         if not executions_here():
-            self._flushes_of_run.add(deadline)
+            self._flushes_of_run[deadline] = LAST_FLUSH_S if self._expects_stop else 0.0
             if self._is_stopping:
                 deadline.shorten(LAST_FLUSH_S)
         try:
             with waiting(self._describe_wait):
                 return self._latest is None or self._await_members(deadline)
         finally:
-            self._flushes_of_run.discard(deadline)
+            self._flushes_of_run.pop(deadline, None)
             if task is not None:
                 task.remove_callback(wake)
 
@@ -316,10 +318,13 @@ class ValueSender(Sender):
 
     # the end of the role
 
+    def expect_stop(self) -> None:
+        self._expects_stop = True
+
     def stop_waits(self) -> None:
         self._is_stopping = True
-        for deadline in self._flushes_of_run.copy():
-            deadline.shorten(0)
+        for deadline, rest_s in self._flushes_of_run.copy().items():
+            deadline.shorten(rest_s)
         self._wake()
 
     def close(self) -> None:

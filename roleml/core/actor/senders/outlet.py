@@ -7,12 +7,12 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from roleml.core.actor.calls import Calls
-from roleml.core.actor.error_translation import at_caller
+from roleml.core.actor.error_translation import at_caller, is_unreachable
 from roleml.core.actor.starting import Starting
 from roleml.core.context import RoleInstanceID
-from roleml.core.role.exceptions import CallerError
+from roleml.core.role.exceptions import CallerError, TaskResultTimeoutError
 from roleml.core.role.types import Message, as_message
-from roleml.messaging.envelope import NOT_STARTED, STOPPING, Kind, remark_of
+from roleml.messaging.envelope import NOT_STARTED, STOPPING, Kind, addressee_mark, remark_of
 from roleml.messaging.exceptions import CodecError, InvocationFailedError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox, roles_in_service
 from roleml.messaging.requests import Pending
@@ -89,27 +89,28 @@ class Outlet:
             raise at_caller(CallerError(str(error))) from error
 
     def post(
-        self, members: list[RoleInstanceID], channel: str, message: Message, process: str = ""
+        self, members: list[RoleInstanceID], channel: str, message: Message, addressee: Identity | None = None
     ) -> list[Pending]:
         """Call a task of each member, with one upload. The requests deliver all errors.
 
-        A member in this actor gets a copy, since the message may be sent again. With the id of a `process`,
-        any other process declines the task.
+        A member in this actor gets a copy, since the message may be sent again. With an `addressee`, a
+        restarted member declines the task.
         """
+        mark = addressee_mark(*addressee) if addressee is not None and addressee.process else 0
         me = self.source.actor_name
         if all(member.actor_name != me for member in members):
-            return self._post(members, channel, message, process)
+            return self._post(members, channel, message, mark)
         remote = [member for member in members if member.actor_name != me]
-        tasks = dict(zip(remote, self._post(remote, channel, message, process), strict=True))
-        return [tasks.get(member) or self._post([member], channel, message, "")[0] for member in members]
+        tasks = dict(zip(remote, self._post(remote, channel, message, mark), strict=True))
+        return [tasks.get(member) or self._post([member], channel, message, 0)[0] for member in members]
 
     def _post(
-        self, members: list[RoleInstanceID], channel: str, message: Message, process: str
+        self, members: list[RoleInstanceID], channel: str, message: Message, mark: int
     ) -> list[Pending]:
         try:
             if members and members[0].actor_name == self.source.actor_name:
                 message, _ = self._mailbox.copy_with_size(message)
-            return self._mailbox.post(Kind.TASK, self.source, members, channel, message, process=process)
+            return self._mailbox.post(Kind.TASK, self.source, members, channel, message, addressee=mark)
         except Exception as error:  # noqa: BLE001  # the thread that sends has nobody to tell
             failed = [self._failed(member, channel, error) for member in members]
             for task in failed:
@@ -200,6 +201,14 @@ def is_answer(task: Pending) -> bool:
 def is_from_successor(task: Pending, process: str) -> bool:
     """Return True if a task was meant for a process, and another one has declined it, or even run it."""
     return process != "" and task.process not in ("", process)
+
+
+def has_failed_in_call(task: Pending) -> bool:
+    """Return True if a task's handler has failed since a call of its own was lost, or has timed out."""
+    error = task.error
+    if error is None:
+        return False
+    return is_unreachable(error) or getattr(error, "remote_type", None) == TaskResultTimeoutError.__name__
 
 
 def identity_in(request: Pending) -> Identity:

@@ -157,6 +157,12 @@ class Roster:
         """Return the process and role object that an admitted member's tasks are meant for."""
         return self._members[member].identity
 
+    def complete_identity(self, member: RoleInstanceID, answering: Identity) -> None:
+        """Learn the role mark of an admitted member from the answer to a task, if it is still unknown."""
+        state = self._members[member]
+        if state.identity == Identity(answering.process, role_mark=0):
+            state.identity = answering
+
     def is_confirmed(self, member: RoleInstanceID) -> bool:
         """Return True if a member is admitted, and has not announced a start or return since."""
         state = self._members.get(member)
@@ -175,11 +181,11 @@ class Roster:
         return Standing.READY if setbacks is None else Standing.SUSPECT
 
     def describe_holds(self) -> list[str]:
-        """Return a clause for each admitted member that gets no job until it has answered."""
+        """Return a clause for each admitted member that gets no job until a value or an answer arrives."""
         clauses = []
         for member, state in self._members.items():
-            if state.is_admitted and state.awaited_by:
-                titles = " and ".join(sender.title for sender in state.awaited_by)
+            if senders := state.awaited_by or state.large_values:
+                titles = " and ".join(sender.title for sender in senders)
                 clauses.append(f"{member} has yet to take the value of {titles}")
             elif state.is_admitted and state.question is not None:
                 clauses.append(f"{member} has yet to confirm that it is online")

@@ -6,7 +6,7 @@ import _thread
 import queue
 import weakref
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sized
 from concurrent.futures import Future
 from contextlib import suppress
 from numbers import Integral
@@ -38,7 +38,7 @@ class WorkerPool(SenderDeclaration[JobSender]):
     A job is a call of a task. It waits here until an online member has a free slot, and jobs start in the
     order of their submission. A job runs at least once: if its member is lost, it goes to the head of the
     queue. It also stays at that member, which may only be cut off, and the first answer counts. An error of
-    the handler is never retried.
+    the handler is not retried, unless such a cut may have caused it.
 
     The queue is in no checkpoint. When the role stops, its unfinished jobs are cancelled.
 
@@ -105,8 +105,10 @@ class WorkerPool(SenderDeclaration[JobSender]):
         sender, channel = self._sender, to_standardized_name(channel_name)
         key = object()
         results = self._results(sender, _Window(sender, channel, iter(jobs), Deadline(timeout)), key)
-        sender.unread_maps[key] = channel
-        weakref.finalize(results, sender.warn_of_unread_map, key).atexit = False
+        is_empty = isinstance(jobs, Sized) and len(jobs) == 0
+        if not is_empty:
+            sender.unread_maps[key] = channel
+            weakref.finalize(results, sender.warn_of_unread_map, key).atexit = False
         return results
 
     def _results(self, sender: JobSender, window: _Window, key: object) -> Iterator[Any]:
