@@ -196,7 +196,10 @@ def held_unless_waiting(acquire: Work, release: Work) -> Iterator[None]:
 
 
 def current_modes() -> TorchModes:
-    """Return this thread's modes of torch. This runs for each job, so the usual case calls no Python code."""
+    """Return this thread's modes of torch. Never raises.
+
+    This runs for each job, so the usual case calls no Python code, and adds no file to the path of a call.
+    """
     torch: Any = sys.modules.get("torch")
     if torch is None:
         return DEFAULT_MODES
@@ -204,8 +207,8 @@ def current_modes() -> TorchModes:
         may_have_device = torch.overrides.has_torch_function_unary(None)  # a default device intercepts calls
         has_autocast = any(map(torch.is_autocast_enabled, AUTOCAST_DTYPES))
         are_default = torch.is_grad_enabled() and not has_autocast and not may_have_device
-    except (AttributeError, TypeError):  # its import is under way, or it is older than 2.4
-        return DEFAULT_MODES
+    except Exception:  # noqa: BLE001  # an old torch, a partial import or a mock would end a pool's thread
+        are_default = False
     return DEFAULT_MODES if are_default else read_modes()
 
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import greenlet
 
-from roleml.shared.torch_modes import AUTOCAST_DTYPES
+from roleml.shared.torch_modes import autocast_dtypes, imported_torch
 from roleml.shared.waiting import Pause
 from roleml.virtual.torch_waits import refuse_wait_in_torch
 
@@ -53,15 +52,15 @@ def _on_switch(_: str, threads: tuple[greenlet.greenlet, greenlet.greenlet]) -> 
 
 def _usual_modes() -> list[Any]:
     """Return the contexts that lead from the present modes of torch to the usual ones."""
-    torch: Any = sys.modules.get("torch")
-    if torch is None or not hasattr(torch, "inference_mode"):  # its import may be under way
+    torch = imported_torch()
+    if torch is None:
         return []
     contexts = []
     if not torch.is_grad_enabled() or torch.is_inference_mode_enabled():
         contexts += [torch.inference_mode(False), torch.enable_grad()]
     torch.autocast_increment_nesting()
     depth = torch.autocast_decrement_nesting()  # torch tells the depth only when it changes
-    if depth or any(map(torch.is_autocast_enabled, AUTOCAST_DTYPES)):
+    if depth or any(map(torch.is_autocast_enabled, autocast_dtypes(torch))):
         contexts.append(_outside_autocast(torch, depth))
     return contexts
 
@@ -73,14 +72,14 @@ def _outside_autocast(torch: Any, depth: int) -> Iterator[None]:
     Torch keeps the converted weights until the outermost block ends. With the open block of a waiting thread,
     that would never happen, and all other threads would compute with stale weights.
     """
+    defaults = autocast_dtypes(torch)
     settings = {
-        device: (torch.is_autocast_enabled(device), torch.get_autocast_dtype(device))
-        for device in AUTOCAST_DTYPES
+        device: (torch.is_autocast_enabled(device), torch.get_autocast_dtype(device)) for device in defaults
     }
     uses_cache = torch.is_autocast_cache_enabled()
-    for device, dtype in AUTOCAST_DTYPES.items():
+    for device, dtype in defaults.items():
         torch.set_autocast_enabled(device, False)
-        torch.set_autocast_dtype(device, getattr(torch, dtype))
+        torch.set_autocast_dtype(device, dtype)
     torch.set_autocast_cache_enabled(True)
     for _ in range(depth):
         torch.autocast_decrement_nesting()

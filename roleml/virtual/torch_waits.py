@@ -6,6 +6,7 @@ import sys
 from types import FrameType
 from typing import Any
 
+from roleml.shared.torch_modes import imported_torch
 from roleml.virtual.errors import VirtualClockError
 
 #: the modules of torch that call the application's code in the middle of an operation
@@ -21,8 +22,8 @@ def refuse_wait_in_torch() -> None:
 
     Torch keeps that state for each thread of the system, and all handlers share one such thread.
     """
-    torch: Any = sys.modules.get("torch")
-    if torch is None or not hasattr(torch, "inference_mode"):  # its import may be under way
+    torch = imported_torch()
+    if torch is None:
         return
     operation = _operation_in(sys._getframe())
     if operation is None and _has_hooks_for_saved_tensors(torch):
@@ -49,3 +50,5 @@ def _has_hooks_for_saved_tensors(torch: Any) -> bool:
             return False
     except RuntimeError:
         return True
+    except AttributeError:  # torch is older than 1.13, or is still being imported
+        return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 
 import pytest
@@ -10,6 +11,7 @@ import torch
 import roleml.essentials as rml
 from roleml.simulation import Experiment, run
 from tests.imports import ROOT
+from tests.odd_torches import OLD_VERSIONS, STAND_INS, imitate_version
 
 pytestmark = pytest.mark.slow
 
@@ -78,3 +80,38 @@ def test_constructors_handlers_and_run_keep_their_modes_from_other_actors(clock)
     outcome = run(Experiment(ROOT / "app.yaml", config).quieter())
     assert [entry["done"] for entry in outcome.metrics] == [1, 1]
     require_usual_modes()
+
+
+class Sleeper(rml.Role, rml.Runnable):
+    metrics = rml.Metrics()
+
+    def __init__(self, stand_in=None):
+        self.stand_in = stand_in
+
+    def run(self):
+        with pytest.MonkeyPatch.context() as patch, torch.set_grad_enabled(bool(self.stand_in)):
+            if self.stand_in:
+                patch.setitem(sys.modules, "torch", STAND_INS[self.stand_in]())
+            has_gradients = self.call_task(self.id, "has_gradients").result()
+        self.metrics.log(1, has_gradients=int(has_gradients))
+
+    @rml.Task(expand=True)
+    def has_gradients(self, caller):
+        return torch.is_grad_enabled()
+
+
+def run_sleeper(**options):
+    roles = {"sleeper": {"class": f"{__name__}.Sleeper", "options": options}}
+    config = {"profiles": [{"name": "lab", "roles": roles}], "experiment": {"clock": "virtual", "workers": 1}}
+    return [entry["has_gradients"] for entry in run(Experiment(ROOT / "app.yaml", config).quieter()).metrics]
+
+
+@pytest.mark.parametrize("version", OLD_VERSIONS)
+def test_the_virtual_clock_works_with_an_old_torch(monkeypatch, version):
+    imitate_version(monkeypatch, version)
+    assert run_sleeper() == [1]
+
+
+@pytest.mark.parametrize("stand_in", STAND_INS)
+def test_the_virtual_clock_works_with_a_stand_in_for_torch(stand_in):
+    assert run_sleeper(stand_in=stand_in) == [1]

@@ -6,7 +6,6 @@ import logging
 import math
 import os
 import queue
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -32,6 +31,7 @@ from roleml.messaging.server import Pace, Request
 from roleml.messaging.stats import Sent
 from roleml.messaging.transport import Transport, wrapped_transports
 from roleml.shared.executors import preserved_modes, shared_pool
+from roleml.shared.torch_modes import imported_torch
 from roleml.shared.waiting import is_clock_virtual, take
 from roleml.simulation.actors.feed import Feed
 from roleml.simulation.actors.idle_models import IdleModels
@@ -361,16 +361,14 @@ def use_one_thread_of_torch() -> Callable[[], object]:
 
     Threads that have not used torch yet do the same. The variable OMP_NUM_THREADS takes precedence.
     """
-    torch = sys.modules.get("torch")  # another thread may be importing it, and then functions are missing
-    get_threads = getattr(torch, "get_num_threads", None)
-    set_threads = getattr(torch, "set_num_threads", None)
-    if get_threads is None or set_threads is None:
+    torch = imported_torch()
+    if torch is None:
         return lambda: None
-    before = get_threads()  # asking for the number also makes a new thread adopt it for all of torch
+    before = torch.get_num_threads()  # this also makes a new thread adopt the number for all of torch
     if before == 1 or "OMP_NUM_THREADS" in os.environ:
         return lambda: None
-    set_threads(1)
-    return partial(set_threads, before)
+    torch.set_num_threads(1)
+    return partial(torch.set_num_threads, before)
 
 
 def in_one_thread(pace: Pace, request: Request, work: Callable[[], Any]) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import queue
+import sys
 import threading
 
 import pytest
@@ -11,6 +12,7 @@ import torch
 import roleml.essentials as rml
 from roleml.shared.executors import ElasticPool, restore_modes
 from tests.actors import DEADLINE_S, Actors, Emitter, Probe, at, in_thread
+from tests.odd_torches import OLD_VERSIONS, STAND_INS, imitate_version
 
 CHANGES = {
     "gradients": lambda: torch.set_grad_enabled(False),
@@ -55,6 +57,9 @@ class Worker(Probe):
         if change:
             CHANGES[change]()
         self.note(source, {"observed": observe()}, {})
+
+    @rml.Task(expand=True)
+    def greet(self, caller): ...
 
     @rml.Service(expand=True)
     def look(self, caller):
@@ -134,3 +139,25 @@ def test_a_job_such_as_a_callback_leaves_no_mode_in_its_thread(change):
     is_queued.set()
     thread = seen.get(timeout=DEADLINE_S)
     assert seen.get(timeout=DEADLINE_S) == (thread, USUAL, 0)
+
+
+@pytest.mark.parametrize("version", OLD_VERSIONS)
+def test_an_old_torch_keeps_the_gradient_mode_of_each_actor(probe, monkeypatch, version):
+    imitate_version(monkeypatch, version)
+    probe.call_task(at("player/worker"), "change", {"change": "gradients"}).result(DEADLINE_S)
+    assert probe.call(at("learner/worker"), "look") == USUAL
+    assert probe.call(at("player/worker"), "look") == [False, *USUAL[1:]]
+
+
+@pytest.mark.parametrize("stand_in", STAND_INS)
+def test_a_stand_in_for_torch_breaks_neither_a_handler_nor_a_thread(probe, monkeypatch, stand_in):
+    probe.call_task(at("player/worker"), "change", {"change": "gradients"}).result(DEADLINE_S)
+    pool, threads = ElasticPool(limit=1, idle_s=0.01), queue.SimpleQueue()
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "torch", STAND_INS[stand_in]())
+        for name in ("player", "learner"):
+            assert probe.call_task(at(f"{name}/worker"), "greet").result(DEADLINE_S) is None
+        for _ in range(2):
+            pool.compute(lambda: threads.put("has run"))
+        assert [threads.get(timeout=DEADLINE_S) for _ in range(2)] == ["has run"] * 2
+    assert probe.call(at("learner/worker"), "look") == USUAL
