@@ -303,7 +303,7 @@ class EventDispatch:
             ticket = control.acquire_execution()
         except StatusError:
             return
-        with ticket, self._stats.handling(name, channel, message) as began_s:
+        with ticket, self._stats.handling(name, channel, work.func, message) as began_s:
             try:
                 if (pace := self._mailbox.server.pace) is None:
                     _begin(work, started)

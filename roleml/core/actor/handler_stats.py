@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager
 from typing import Any, NamedTuple
 
 from roleml.core.context import Context, ambient_context
-from roleml.core.role.overrides import delivered
+from roleml.core.role.overrides import Method, delivered
 from roleml.core.role.types import Message
 from roleml.messaging.envelope import Address
 from roleml.messaging.server import Request
@@ -67,10 +67,17 @@ class _Handling:
     """One run of a handler, as a context manager: see `HandlerStats.handling`."""
 
     def __init__(
-        self, stats: HandlerStats, role: str, channel: str, message: Message, *, is_in_callers_thread: bool
+        self,
+        stats: HandlerStats,
+        role: str,
+        channel: str,
+        handler: Method,
+        message: Message,
+        *,
+        is_in_callers_thread: bool,
     ) -> None:
         self._stats = stats
-        self._delivered = [message]
+        self._delivered = [(handler, message)]
         self._has_actors_modes = not is_in_callers_thread
         self.role = role
         self.channel = channel
@@ -115,14 +122,20 @@ class HandlerStats:
         self._torch_modes = DEFAULT_MODES
 
     def handling(
-        self, role: str, channel: str, message: Message, *, is_in_callers_thread: bool = False
+        self,
+        role: str,
+        channel: str,
+        handler: Method,
+        message: Message,
+        *,
+        is_in_callers_thread: bool = False,
     ) -> AbstractContextManager[float]:
         """Count a handler as running, in the actor's context. Yields its start time, for `done`.
 
         The handler has the actor's modes of torch, and its changes to them reach no other actor. In its
         caller's thread, it shares the caller's modes instead, as a function does.
         """
-        return _Handling(self, role, channel, message, is_in_callers_thread=is_in_callers_thread)
+        return _Handling(self, role, channel, handler, message, is_in_callers_thread=is_in_callers_thread)
 
     def running(self, role: str) -> dict[str, float]:
         """Return the seconds since the oldest running handler began, by channel of a role."""

@@ -424,7 +424,7 @@ def run_handler(
     """
     name, channel, key = request.target[1], request.channel, request.key
     is_local_service = request.kind is Kind.SERVICE and request.source[0] == request.target[0]
-    with stats.handling(name, channel, message, is_in_callers_thread=is_local_service) as began_s:
+    with stats.handling(name, channel, handler, message, is_in_callers_thread=is_local_service) as began_s:
         cancellation = current_cancellation.get()
         try:
             if cancellation is not None and cancellation.cancelled:  # while it was queued

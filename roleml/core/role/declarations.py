@@ -159,7 +159,9 @@ class Declarations:
             setattr(owner, attribute, method)  # in its own class, where super() finds it
             setattr(self._cls, ARE_VALUES, are_values)
             is_event_handler = attribute in self.event_handlers
-            self._expansions[method] = expand_override(method, parents, is_event_handler=is_event_handler)
+            self._expansions[method] = expand_override(
+                attribute, method, parents, is_event_handler=is_event_handler
+            )
             self._handlers[attribute] = self._handlers[attribute]._replace(parameters=accepted_names(method))
         parents.append(method)
 

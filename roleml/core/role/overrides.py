@@ -17,7 +17,7 @@ Method = Callable[..., Any]
 
 #: the attribute by which a result of `make_expandable` refers to itself; `functools.wraps` may copy it
 _EXPANDABLE = "__roleml_expandable__"
-#: the attribute of an expanded override with a function that tests whether two dicts fit its parameters
+#: the attribute of an expanded override with a function that tests whether two dicts may be its message
 _COULD_BE_MESSAGE = "__roleml_could_be_message__"
 #: stands for a parameter such as `**options`, whatever its name
 _OPTIONS = "**"
@@ -32,8 +32,8 @@ class _RunningOverride(NamedTuple):
 
 
 _running: ContextVar[_RunningOverride | None] = ContextVar("running_override", default=None)
-#: the message that the actor has passed to the running handler; empty outside of a handler
-delivered: ContextVar[Sequence[Message]] = ContextVar("delivered_message", default=())
+#: the handler that the actor has called, with the message that it has passed; empty outside of a handler
+delivered: ContextVar[Sequence[tuple[Method, Message]]] = ContextVar("delivered_message", default=())
 
 
 def takes_entries(override: Method, parents: Sequence[Method]) -> bool:
@@ -160,15 +160,19 @@ def as_written(method: Any) -> Any:
     return vars(method)["__wrapped__"] if is_wrapper else method
 
 
-def expand_override(expandable: Method, parents: Sequence[Method], *, is_event_handler: bool) -> Method:
-    """Return the expanded handler for a result of `make_expandable`."""
+def expand_override(
+    attribute: str, expandable: Method, parents: Sequence[Method], *, is_event_handler: bool
+) -> Method:
+    """Return the expanded handler for a result of `make_expandable`, which a role has as `attribute`."""
     method = as_written(expandable)
     originals = [inspect.unwrap(parent) for parent in parents]
     defaults = _inherited_defaults(method, parents)
     accepted = accepted_names(method)
     required = _required_names(_parameters(signature_of(method))) - defaults.keys()
 
-    def could_be_message(args: Mapping[Any, Any], payloads: Mapping[Any, Any]) -> bool:
+    def could_be_message(role: object, args: Mapping[Any, Any], payloads: Mapping[Any, Any]) -> bool:
+        if _is_delivered(getattr(role, attribute), args, payloads):  # a wrong message must fail
+            return True
         keys = [key for key in (*args, *payloads) if key != ROUND_HINT]
         if is_event_handler and accepted is not None:  # it ignores other entries
             keys = [key for key in keys if key in accepted]
@@ -198,17 +202,20 @@ def are_values(role: object, method: Method, first: Mapping[Any, Any], second: M
     if _goes_to_parent(role, method, first, second):
         return True
     could_be_message = getattr(method, _COULD_BE_MESSAGE, None)
-    if could_be_message is None or _is_delivered(first, second):  # a wrong message must fail
+    if could_be_message is None:
         return False
-    return not could_be_message(first, second) and _accepts_two_values(signature_of(method))
+    return not could_be_message(role, first, second) and _accepts_two_values(signature_of(method))
 
 
-def _is_delivered(first: Mapping[Any, Any], second: Mapping[Any, Any]) -> bool:
-    """Return True if two mappings are the message of the running handler, or copies of it."""
-    for args, payloads in delivered.get():
-        if first.keys() == args.keys() and second.keys() == payloads.keys():
-            return first is args or bool(first or second)
-    return False
+def _is_delivered(handler: Method, first: Mapping[Any, Any], second: Mapping[Any, Any]) -> bool:
+    """Return True if the actor has called this very handler, and the two mappings are its message.
+
+    They may be changed copies, as from a decorator that converts the values.
+    """
+    return any(
+        called == handler and first.keys() == args.keys() and second.keys() == payloads.keys()
+        for called, (args, payloads) in delivered.get()
+    )
 
 
 def _goes_to_parent(

@@ -73,10 +73,11 @@ def run_task(
     traffic = client.traffic[task.caller, role_name, task.channel]
     traffic.calls += 1
     traffic.request_bytes += task.request_bytes
+    handler = getattr(workload.role, method_name)
     with (
         mark_busy(workload),
         workload.role.lock,
-        client.stats.handling(role_name, task.channel, task.message) as began_s,
+        client.stats.handling(role_name, task.channel, handler, task.message) as began_s,
     ):
         try:
             if shortcut is None:

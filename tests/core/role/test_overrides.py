@@ -176,6 +176,14 @@ class MaxMerging(Merging):
     def push_payloads(self, caller, args, payloads):
         return self.merge(caller, {"w": 1}, payloads)
 
+    @Service
+    def push_dicts(self, caller, args, payloads):
+        return self.merge(caller, args, payloads)
+
+    @Service(expand=True)
+    def push_one(self, caller, w):
+        return self.merge(caller, {"w": 1}, {})
+
     @Service(expand=True)
     def reset(self, caller):
         return self.merge(caller, {}, {})
@@ -207,6 +215,17 @@ def test_values_may_resemble_the_message_of_the_calling_handler(actors: Actors) 
     probe = host(actors, MaxMerging())
     assert probe.call("trainer", "push-payloads", payloads={"w": 2}) == ({"w": 1}, {"w": 2})
     assert probe.call("trainer", "reset") == ({}, {})
+    assert probe.call("trainer", "push-one", {"w": 2}) == ({"w": 1}, {})
+    first, second = {"w": 1, "b": 0}, {"w": 2, "b": 1}
+    assert probe.call("trainer", "push-dicts", first, second) == (first, second)
+
+
+def test_the_message_of_one_role_may_be_the_values_for_the_same_method_of_another(actors: Actors) -> None:
+    class Delegating(MaxMerging):
+        def merge(self, caller, args, payloads):
+            return MaxMerging().merge(caller, args, payloads)
+
+    assert host(actors, Delegating()).call("trainer", "merge", {"w": 1}, {"b": 2}) == ({"w": 1}, {"b": 2})
 
 
 @pytest.mark.parametrize("args", [{}, {"weights": 1}, {"weight": 1, "update": 2}])
@@ -216,7 +235,7 @@ def test_a_wrong_message_for_an_override_is_never_taken_for_values(
 ) -> None:
     class Forwarding(MaxMerging):
         def merge(self, caller, args, payloads):
-            return super().merge(caller, args, dict(payloads))
+            return super().merge(caller, dict(args), dict(payloads))
 
     source, probe = Emitter(), Probe()
     actors.start("A", {"source": source, "trainer": Forwarding() if is_forwarded else MaxMerging()})
