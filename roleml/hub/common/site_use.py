@@ -94,6 +94,8 @@ class Use:
     can_reveal_rows: bool = False
     #: true if the configuration shows that a round may train on fewer than `SMALL_ROUND` rows
     has_small_rounds: bool = False
+    #: without `has_small_rounds`, the fewest rows that the site's table needs for rounds that are not small
+    rows_needed: int = SMALL_ROUND
 
     @property
     def only_delivers(self) -> bool:
@@ -207,7 +209,10 @@ class Use:
                 f"HIGH: a round may train on fewer than {SMALL_ROUND} rows, so the model can easily reveal "
                 "whole rows of your data, even with secure aggregation"
             )
-        return "the model can reveal rows of your data. The fewer rows a round trains on, the easier that is"
+        return (
+            "the model can reveal rows of your data. The risk is HIGH if your table has fewer than "
+            f"{self.rows_needed:,} rows, since a round then trains on fewer than {SMALL_ROUND}"
+        )
 
 
 def _explain_log_option(stored: str) -> str:

@@ -14,7 +14,7 @@ from typing import Any
 from roleml.hub.common.site_use import SANDBOX, SMALL_ROUND, Use
 from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
-from roleml.library.data.common.options import ReadOptions, columns_named, log_options_in_use
+from roleml.library.data.common.options import DIVISION, ReadOptions, columns_named, log_options_in_use
 from roleml.library.frameworks.scikit_learn.options import UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.runs.config_reader import (
@@ -32,6 +32,8 @@ from roleml.shared.units import counted
 DEFAULT_BATCH_SIZE = 32
 #: If a smaller share of the rows trains, the owner is told that share.
 _USUAL_TRAINING_SHARE = 0.5
+#: A smaller share of any table is too few rows for a round.
+_NEGLIGIBLE_SHARE = 1e-12
 #: the owner's words for each value of `part`
 _ROWS_OF_SPLIT = {
     "train": "all training rows",
@@ -141,6 +143,7 @@ class Proposal:
             rounds=self._configured_rounds(),
             rows_per_round=self._describe_rows_per_round(),
             has_small_rounds=self._has_small_rounds(),
+            rows_needed=self._rows_needed(),
             ends_when_converged=any(
                 element_of(role, "model", "constructor_args", "consensus", "corrects") == UNTIL_CONVERGED
                 for role in self.own
@@ -196,14 +199,26 @@ class Proposal:
         return f"{text}, from {rows}" if rows else text
 
     def _has_small_rounds(self) -> bool:
-        """Return True if `local_steps` or `latest` may leave a round fewer than `SMALL_ROUND` samples.
-
-        The size of the site's data is unknown here, so a small share of them does not count.
-        """
-        limits = [_rows_per_series(reading) for reading in self._datasets]
+        """Return True if a round may have fewer than `SMALL_ROUND` samples, however large the table is."""
+        if self._smallest_share() < _NEGLIGIBLE_SHARE:
+            return True
+        limits = [_rows_per_series(reading) * _share_of_client(reading) for reading in self._datasets]
         if self._local_steps:
             limits.append(self._samples_in_local_steps() or 0)
         return min(limits, default=math.inf) < SMALL_ROUND
+
+    def _rows_needed(self) -> int:
+        """Return the size of the smallest table of which `SMALL_ROUND` rows train."""
+        rows = SMALL_ROUND / max(self._smallest_share(), _NEGLIGIBLE_SHARE)
+        return math.ceil(round(rows, 6))  # an error of floating point must not add a row
+
+    def _smallest_share(self) -> float:
+        """Return the smallest share of its table on which any role of this site trains."""
+        shares = [
+            _share_of_split(reading) * _share_in_windows(reading) * _share_of_client(reading)
+            for reading in self._datasets
+        ]
+        return min(shares, default=1)
 
     def _configured_rounds(self) -> int | None:
         """Return the largest option `rounds` of the run's roles, or None if they have none."""
@@ -264,6 +279,18 @@ def _share_of_split(reading: Mapping[str, Any]) -> float:
     if split == "train":
         return max(1 - sum(held_out.values()), 0)
     return held_out.get(split, 1)
+
+
+def _share_of_client(reading: Mapping[str, Any]) -> float:
+    """Return the share of the rows that `client` selects. It is 0 if the clients may differ in size."""
+    if reading.get("client") is None:
+        return 1
+    clients = reading.get("clients")
+    is_unequal = any(reading.get(name) for name in DIVISION if name != "clients")
+    gets_whole_series = bool(reading.get("window"))
+    if is_unequal or gets_whole_series or not isinstance(clients, int) or clients < 1:
+        return 0
+    return 1 / clients
 
 
 def _share_in_windows(reading: Mapping[str, Any]) -> float:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import yaml
 
@@ -30,6 +31,7 @@ from roleml.hub.site_rules.proposal import PEER, Proposal
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.hub.site_rules.rules import Columns, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings
+from roleml.library.data import read
 from roleml.library.floors import Floors
 from roleml.names import SHORT_NAMES
 from roleml.shared.importing import load_definition
@@ -637,3 +639,51 @@ def test_the_owner_reads_that_a_model_can_reveal_rows(tmp_path: Path, study: Any
 )
 def test_any_role_may_train_a_model_unless_it_is_known_not_to(cls: str, trains: bool) -> None:
     assert can_reveal_rows(site(), run(role(cls))) == trains
+
+
+def risk_of(proposal: Proposal) -> str:
+    return dict(replace(proposal.use(site()), can_reveal_rows=True).lines())["risk"]
+
+
+@pytest.mark.parametrize(
+    ("reading", "rows"),
+    [
+        ({}, 72),
+        ({"part": "all"}, 50),
+        ({"part": "validation", "validation": 0.06}, 834),
+        ({"part": "test"}, 250),
+        ({"test": 0.85}, 1000),
+        ({"clients": 30, "client": 0}, 2143),
+        ({"clients": 30}, 72),
+        ({"part": "test", "clients": 4, "client": 3}, 1000),
+    ],
+)
+def test_the_owner_reads_for_which_size_of_her_table_the_risk_is_high(reading: Any, rows: int) -> None:
+    assert f"HIGH if your table has fewer than {rows:,} rows" in risk_of(run(role(**reading)))
+    options = {name: value for name, value in reading.items() if name not in ("part", "client")}
+    data = read((np.arange(rows, dtype=float)[:, None], np.linspace(0, 1, rows)), **options)
+    training = data.parts.indices(reading.get("part", "train"), reading.get("client"))
+    assert len(training) == pytest.approx(50, abs=1)
+
+
+def test_many_local_steps_do_not_hide_the_risk_of_a_small_table() -> None:
+    proposal = run(role(options={"local_steps": 100}, window=2, stride=20))
+    assert "HIGH if your table has fewer than 715 rows" in risk_of(proposal)
+
+
+@pytest.mark.parametrize(
+    "reading",
+    [
+        {"client": "ward 3", "by": "ward"},
+        {"client": 0, "clients": 2, "sizes": [1, 1000]},
+        {"client": 0, "clients": 2, "alpha": 0.01},
+        {"client": 0, "clients": 2, "window": 3},
+        {"client": 0, "clients": 10, "latest": 200},
+        {"client": 0, "clients": 0},
+        {"client": 0, "clients": 10**400},
+        {"part": "test", "test": 1e-320},
+        {"test": 0.9},
+    ],
+)
+def test_the_risk_is_high_if_no_size_of_the_table_ensures_enough_rows(reading: Any) -> None:
+    assert risk_of(run(role(**reading))).startswith("HIGH: a round may train on fewer than 50 rows")

@@ -234,6 +234,7 @@ def test_the_use_of_a_run_tells_the_owner_its_data_and_protection(sites: Sites) 
         model="mlp",
         rounds=noisy()["federated"]["rounds"],
         rows_per_round="trains on all training rows",
+        rows_needed=72,
     )
     assert judged(sites, trees(), SAFE_RULES, use_of) == Use(
         ["tree-client"],
@@ -243,6 +244,7 @@ def test_the_use_of_a_run_tells_the_owner_its_data_and_protection(sites: Sites) 
         model="trees",
         rounds=1,
         can_reveal_rows=True,
+        rows_needed=72,
     )
 
 
