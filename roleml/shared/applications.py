@@ -203,8 +203,9 @@ class _Application:
             return None
         return (
             f"because of {cause}, RoleML imports {some_of(of_program, MOST_NAMES)} again, without any values "
-            "that your program has set there. Your program keeps the earlier import until it calls "
-            "importlib.reload"
+            "that your program has set there. Your program keeps the earlier import: a class or object from "
+            "it runs the old code, even if you pass it to a run, and cannot be pickled. To update it, call "
+            "importlib.reload, and then get the class or create the object again"
         )
 
     def _drop_importers_of_outdated(self) -> tuple[list[str], list[str]]:
@@ -257,7 +258,7 @@ class _Application:
             return None
         if spec.submodule_search_locations is not None:  # Python would search its whole path for other parts
             spec.submodule_search_locations = list(spec.submodule_search_locations)
-        note_import(spec, by_run=True)
+        note_import(spec, by_run=True, is_reload=target is not None)
         if self.hidden and spec.origin is not None and spec.origin.endswith(".py"):
             for imported in imports_of(spec.origin):
                 warn_if_hiding(imported, spec.origin)

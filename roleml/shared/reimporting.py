@@ -15,7 +15,7 @@ import struct
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import cache_from_source
 from pathlib import Path
 from types import FunctionType, ModuleType
@@ -47,10 +47,12 @@ def watch_imports() -> None:
     sys.meta_path.insert(position, _ImportWatcher())
 
 
-def note_import(spec: ModuleSpec, *, by_run: bool = False) -> None:
-    """Note that a module is about to be imported."""
+def note_import(spec: ModuleSpec, *, by_run: bool = False, is_reload: bool = False) -> None:
+    """Note that a module is about to be imported. A reload must use this very spec."""
     if spec.origin is None:
         return
+    if is_reload and type(spec.loader) is SourceFileLoader:
+        spec.loader = _Reloader(spec.name, spec.origin)
     version = _version_of(spec.origin)
     if _versions.get((spec.name, spec.origin), version) != version:
         delete_bytecode(spec.origin)
@@ -63,11 +65,15 @@ def changed_files(modules: Mapping[str, ModuleType]) -> list[str]:
     changed = []
     for name, module in modules.items():
         spec = getattr(module, "__spec__", None)
-        if spec is None or spec.origin is None:
+        file = _file_of(module) if spec is None else spec.origin  # a reload that finds no file drops the spec
+        if file is None:
             continue
-        version = _version_of(spec.origin)
-        if vars(spec).setdefault(_VERSION, _versions.get((name, spec.origin), version)) != version:
-            changed.append(spec.origin)
+        version = _version_of(file)
+        imported = _versions.get((name, file), version)
+        if spec is not None:
+            imported = vars(spec).setdefault(_VERSION, imported)
+        if imported != version:
+            changed.append(file)
     return changed
 
 
@@ -144,15 +150,31 @@ def _reinstate(name: str, module: ModuleType) -> None:
         package[attribute] = module
 
 
-class _ImportWatcher:
-    """One of Python's finders of modules. It finds nothing, and only notes what the next one will find."""
+class _Reloader(SourceFileLoader):
+    """The loader of a reload. Python keeps a module whose reload has failed, but no run may use its code."""
 
-    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> None:
+    def exec_module(self, module: ModuleType) -> None:
+        try:
+            super().exec_module(module)
+        except BaseException:
+            vars(module.__spec__)[_VERSION] = _EARLIER
+            raise
+
+
+class _ImportWatcher:
+    """One of Python's finders of modules. It notes what the next one will find, and only answers a reload."""
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: object = None
+    ) -> ModuleSpec | None:
         if name.startswith("roleml.") or (path is not None and all(map(is_installed, map(str, path)))):
-            return
+            return None
         spec = PathFinder.find_spec(name, path)
-        if spec is not None and spec.origin is not None and not is_installed(spec.origin):
-            note_import(spec)
+        if spec is None or spec.origin is None or is_installed(spec.origin):
+            return None
+        is_reload = target is not None
+        note_import(spec, is_reload=is_reload)
+        return spec if is_reload else None
 
 
 def _namespace(module: object) -> dict[str, Any]:

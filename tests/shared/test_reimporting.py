@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import importlib
 import os
+import pickle
 import sys
 import weakref
 from pathlib import Path
@@ -228,6 +229,57 @@ def test_a_broken_edit_fails_each_run_and_leaves_the_module_as_it_was(folder):
         assert module.X == 0
     write(folder / "edited.py", "X = 2")
     assert importlib.reload(module).X == 2
+
+
+@pytest.mark.parametrize("name", ["edited", "edited.part"])
+@pytest.mark.parametrize("is_outdated", [False, True])
+@pytest.mark.parametrize(
+    ("source", "error"), [("1 / 0", ZeroDivisionError), ("X = (", SyntaxError), (None, ImportError)]
+)
+def test_a_run_after_a_failed_reload_raises_the_error_too(folder, name, is_outdated, source, error):
+    file = folder / f"{name.replace('.', '/')}.py"
+    write(file, "X = 1")
+    held = importlib.import_module(name)
+    if is_outdated:
+        write(file, "X = 2")
+        assert loaded(folder, f"{name}.X") == 2
+    if source is None:
+        file.unlink()
+    else:
+        write(file, source)
+    with pytest.raises(error):
+        importlib.reload(held)
+    for _ in range(2):
+        with pytest.raises(error), importing_from([folder]):
+            importlib.import_module(name)
+    write(file, "X = 400")
+    assert loaded(folder, f"{name}.X") == 400
+
+
+def test_a_reload_that_fails_during_a_run_does_not_count_either(folder):
+    write(folder / "edited.py", "X = 1")
+    with importing_from([folder]):
+        held = importlib.import_module("edited")
+        write(folder / "edited.py", "1 / 0")
+        with pytest.raises(ZeroDivisionError):
+            importlib.reload(held)
+    with pytest.raises(ZeroDivisionError):
+        loaded(folder, "edited.X")
+    write(folder / "edited.py", "X = 2")
+    assert importlib.reload(held).X == 2
+
+
+def test_the_warning_says_that_a_held_class_needs_a_reload_for_the_edit_and_for_pickle(folder, caplog):
+    write(folder / "edited.py", MODEL.format(1))
+    held = importlib.import_module("edited")
+    write(folder / "edited.py", MODEL.format(2))
+    with importing_from([folder]):
+        assert held.Model().predict(1) == 1
+    with pytest.raises(pickle.PicklingError):
+        pickle.dumps(held.Model())
+    assert "runs the old code, even if you pass it to a run, and cannot be pickled" in caplog.text
+    importlib.reload(held)
+    assert pickle.loads(pickle.dumps(held.Model())).predict(1) == 2
 
 
 @pytest.mark.cold_starts
