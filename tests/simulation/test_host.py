@@ -244,11 +244,9 @@ def test_numpy_computes_in_one_thread_during_a_simulation(
 
 def test_torch_gets_its_threads_back_after_a_simulation(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     threads = [4]
-    torch = SimpleNamespace(
-        inference_mode=object, get_num_threads=lambda: threads[-1], set_num_threads=threads.append
-    )
+    torch = SimpleNamespace(get_num_threads=lambda: threads[-1], set_num_threads=threads.append)
     monkeypatch.delenv("OMP_NUM_THREADS")
-    monkeypatch.setattr("roleml.simulation.actors.restartable.sys", SimpleNamespace(modules={"torch": torch}))
+    monkeypatch.setattr("roleml.simulation.actors.restartable.imported_torch", lambda: torch)
     host.begin(0.0)
     host.stop(30)
     assert threads == [4, 1, 4]

@@ -82,16 +82,21 @@ def test_constructors_handlers_and_run_keep_their_modes_from_other_actors(clock)
     require_usual_modes()
 
 
-class Sleeper(rml.Role, rml.Runnable):
+class OddTorchUser(rml.Role, rml.Runnable):
+    """A role that replaces torch itself, since the virtual clock runs in another process."""
+
     metrics = rml.Metrics()
 
-    def __init__(self, stand_in=None):
-        self.stand_in = stand_in
+    def __init__(self, variant):
+        self.variant = variant
 
     def run(self):
-        with pytest.MonkeyPatch.context() as patch, torch.set_grad_enabled(bool(self.stand_in)):
-            if self.stand_in:
-                patch.setitem(sys.modules, "torch", STAND_INS[self.stand_in]())
+        is_old = self.variant in OLD_VERSIONS
+        with pytest.MonkeyPatch.context() as patch, torch.set_grad_enabled(not is_old):
+            if is_old:
+                imitate_version(patch, self.variant)
+            else:
+                patch.setitem(sys.modules, "torch", STAND_INS[self.variant]())
             has_gradients = self.call_task(self.id, "has_gradients").result()
         self.metrics.log(1, has_gradients=int(has_gradients))
 
@@ -100,18 +105,9 @@ class Sleeper(rml.Role, rml.Runnable):
         return torch.is_grad_enabled()
 
 
-def run_sleeper(**options):
-    roles = {"sleeper": {"class": f"{__name__}.Sleeper", "options": options}}
+@pytest.mark.parametrize("variant", [*OLD_VERSIONS, *STAND_INS])
+def test_the_virtual_clock_works_with_an_old_torch_or_a_stand_in(variant):
+    roles = {"user": {"class": f"{__name__}.OddTorchUser", "options": {"variant": variant}}}
     config = {"profiles": [{"name": "lab", "roles": roles}], "experiment": {"clock": "virtual", "workers": 1}}
-    return [entry["has_gradients"] for entry in run(Experiment(ROOT / "app.yaml", config).quieter()).metrics]
-
-
-@pytest.mark.parametrize("version", OLD_VERSIONS)
-def test_the_virtual_clock_works_with_an_old_torch(monkeypatch, version):
-    imitate_version(monkeypatch, version)
-    assert run_sleeper() == [1]
-
-
-@pytest.mark.parametrize("stand_in", STAND_INS)
-def test_the_virtual_clock_works_with_a_stand_in_for_torch(stand_in):
-    assert run_sleeper(stand_in=stand_in) == [1]
+    outcome = run(Experiment(ROOT / "app.yaml", config).quieter())
+    assert [entry["has_gradients"] for entry in outcome.metrics] == [1]
