@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 
 import pytest
@@ -10,6 +11,7 @@ import torch
 import roleml.essentials as rml
 from roleml.simulation import Experiment, run
 from tests.imports import ROOT
+from tests.odd_torches import OLD_VERSIONS, STAND_INS, imitate_version
 
 pytestmark = pytest.mark.slow
 
@@ -78,3 +80,34 @@ def test_constructors_handlers_and_run_keep_their_modes_from_other_actors(clock)
     outcome = run(Experiment(ROOT / "app.yaml", config).quieter())
     assert [entry["done"] for entry in outcome.metrics] == [1, 1]
     require_usual_modes()
+
+
+class OddTorchUser(rml.Role, rml.Runnable):
+    """A role that replaces torch itself, since the virtual clock runs in another process."""
+
+    metrics = rml.Metrics()
+
+    def __init__(self, variant):
+        self.variant = variant
+
+    def run(self):
+        is_old = self.variant in OLD_VERSIONS
+        with pytest.MonkeyPatch.context() as patch, torch.set_grad_enabled(not is_old):
+            if is_old:
+                imitate_version(patch, self.variant)
+            else:
+                patch.setitem(sys.modules, "torch", STAND_INS[self.variant]())
+            has_gradients = self.call_task(self.id, "has_gradients").result()
+        self.metrics.log(1, has_gradients=int(has_gradients))
+
+    @rml.Task(expand=True)
+    def has_gradients(self, caller):
+        return torch.is_grad_enabled()
+
+
+@pytest.mark.parametrize("variant", [*OLD_VERSIONS, *STAND_INS])
+def test_the_virtual_clock_works_with_an_old_torch_or_a_stand_in(variant):
+    roles = {"user": {"class": f"{__name__}.OddTorchUser", "options": {"variant": variant}}}
+    config = {"profiles": [{"name": "lab", "roles": roles}], "experiment": {"clock": "virtual", "workers": 1}}
+    outcome = run(Experiment(ROOT / "app.yaml", config).quieter())
+    assert [entry["has_gradients"] for entry in outcome.metrics] == [1]
