@@ -51,6 +51,8 @@ class PoorEpochs(rml.Role):
 class Experiment(rml.Role, rml.Runnable):
     """The conductor. It starts the training, prints the rounds, and saves the model and a summary."""
 
+    needs_no_checkpoint = True  # the coordinator saves the progress
+
     def __init__(self, folder: str) -> None:
         super().__init__()
         self.folder = Path(folder)

@@ -42,6 +42,7 @@ class Worker(rml.Role, rml.Runnable):
     dataset_test: rml.Element[Any] = rml.Element(IterableDataset)
     outer: rml.Element[OuterOptimizer] = rml.Element(OuterOptimizer, default_constructor=OuterOptimizer)
     metrics = rml.Metrics()
+    needs_no_checkpoint = True  # a restarted worker gets its state from its peers
 
     def __init__(self, rounds: int = 40, local_steps: int = 50, **options: Any) -> None:
         super().__init__(**options)

@@ -34,6 +34,8 @@ class Trainer(rml.Role):
 class Server(rml.Role, rml.Runnable):
     """A server that waits for all trainers in each round, so one missing trainer stalls the run."""
 
+    needs_no_checkpoint = True
+
     def __init__(self) -> None:
         super().__init__()
         self.stopping = threading.Event()

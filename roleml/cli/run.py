@@ -6,10 +6,10 @@ import argparse
 import re
 import socket
 import sys
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import positive
 from roleml.cli.launch import add_arguments, refuse_containers, with_arguments
@@ -29,8 +29,12 @@ from roleml.hosting.processes import broker_of
 from roleml.hosting.ready_file import prepare_ready_file
 from roleml.monitoring.backlog import RunTasks
 from roleml.shared.importing import importing_from
+from roleml.shared.interruptions import StopSignals
 from roleml.shared.stop_limit import stop_limit
 from roleml.shared.usage import CommandError
+
+if TYPE_CHECKING:
+    from roleml.core.actor.actor import BaseActor
 
 #: After `--stop-timeout`, the time for the rest of a stop, such as the goodbye to the broker.
 LAST_STEPS_S = 5.0
@@ -129,6 +133,20 @@ def run_launch(launch: Launch, *, exit_when_done: bool = False, ready_file: Path
     if ready_file is not None:
         ready_file = Path(launch.builder().workdir, ready_file).absolute()
         prepare_ready_file(ready_file)
-    serve = partial(until_done if exit_when_done else until_stopped, ready_file=ready_file)
+    run_until_end = until_done if exit_when_done else until_stopped
+
+    def serve(actor: BaseActor, signals: StopSignals) -> None:
+        with _watching_progress(actor, launch.config.get("checkpoint")):
+            run_until_end(actor, signals, ready_file)
+
     with importing_from([launch.source]), profiled(launch.name, launch.profiling):
         return run_gracefully(lambda: prepare(launch), serve, stop_timeout_s=launch.stop_timeout_s)
+
+
+def _watching_progress(actor: BaseActor, checkpoint: str | None) -> AbstractContextManager[None]:
+    """Return a context that warns of each `run()` that the actor's checkpoints cannot continue."""
+    if checkpoint is None:
+        return nullcontext()
+    from roleml.runs.saved_progress import ProgressWatch  # imports roles of the library
+
+    return ProgressWatch(actor, Path(actor.ctx.workdir, checkpoint)).watching()

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from roleml.core.actor.checkpoints import SUFFIX, CheckpointError, Checkpoints
-from roleml.core.actor.elements import Elements
+from roleml.core.actor.actor import BaseActor
+from roleml.core.actor.checkpoints import CheckpointError, read_saved_roles
+from roleml.core.actor.unsaved import has_nothing_to_save
+from roleml.core.advisories import OptionalSearch
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
 from roleml.core.role.base import Role
@@ -21,10 +24,14 @@ from roleml.library.initiator.client import ClientInitiator
 from roleml.library.initiator.server import ServerInitiator
 from roleml.shared.interfaces import Runnable
 
+logger = logging.getLogger("roleml.actor")
+
 HOW_TO_SAVE = "give it state_dict and load_state_dict, and call save_checkpoint() after each round"
 
 #: Their `run()` only begins the work of others.
 _STARTERS = (Conductor, ClientInitiator, ServerInitiator)
+#: The suffix of an empty file that shows that a process has begun without any progress to continue.
+_BEGUN = ".begun"
 
 
 @dataclass(frozen=True)
@@ -112,7 +119,7 @@ def _assess_checkpoints(
     continues = False
     unsaved = []
     for role, cls in classes.items():
-        has_own_loop = role in runnables and not issubclass(cls, _STARTERS)
+        has_own_loop = _has_own_loop(cls)
         is_single = len(hosts[role]) == 1
         checkpoints = (saved_roles_of(config["name"]).get(role) for config in hosts[role])
         saved = next(filter(None, checkpoints), None)
@@ -122,23 +129,106 @@ def _assess_checkpoints(
             may_lead = is_single or role in commanded
             if has_own_loop or (may_lead and not works_for_others):
                 continues = True
-        elif saved is None or has_own_loop or is_single:
-            loses_state = "model" in cls.elements or (has_own_loop and not issubclass(cls, Stateful))
-            if loses_state and not getattr(cls, "needs_no_checkpoint", False):
-                unsaved.append(role)
+        elif _must_save_progress(cls) or ((saved is None or is_single) and _must_save_model(cls)):
+            unsaved.append(role)
     return SavedProgress(continues, unsaved)
+
+
+def _has_own_loop(cls: type[Role]) -> bool:
+    """Return True if a role has a `run()` that does more than start the work of others."""
+    return issubclass(cls, Runnable) and not issubclass(cls, _STARTERS)
+
+
+def _must_save_progress(cls: type[Role]) -> bool:
+    """Return True if a resume loses the work of a role's `run()`, unless a checkpoint has its state."""
+    return _has_own_loop(cls) and not has_nothing_to_save(cls)
+
+
+def _must_save_model(cls: type[Role]) -> bool:
+    """Return True if a resume loses a role's model, unless a checkpoint has it."""
+    return "model" in cls.elements and not getattr(cls, "needs_no_checkpoint", False)
+
+
+class ProgressWatch:
+    """A check of one actor, which warns once of each `run()` whose progress is not in the checkpoint.
+
+    A role without `state_dict` is named at the start. Any other role may still save, so it is named when its
+    `run()` returns, or when the next process starts.
+    """
+
+    def __init__(self, actor: BaseActor, folder: Path) -> None:
+        self._actor = actor
+        self._folder = folder
+        self._begun = folder / f"{actor.profile.name}{_BEGUN}"
+        self._named: set[str] = set()
+        self._saved: set[str] = set()
+        self._has_never_run = False
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Watch the actor. Start it within this context, and stop it afterwards."""
+        self._check_start()
+        self._actor.when_returned(self._check_return)
+        try:
+            yield
+        finally:
+            self._check_stop()
+
+    @OptionalSearch("the saved progress of roles")
+    def _check_start(self) -> None:
+        roles = self._actor.roles
+        unsaved = self._find_unsaved(roles)
+        may_save = [name for name in unsaved if isinstance(roles[name], Stateful)]
+        is_restart = self._begun.exists()
+        self._warn([name for name in unsaved if is_restart or name not in may_save])
+        if may_save:
+            self._folder.mkdir(parents=True, exist_ok=True)
+            self._begun.touch()
+        else:
+            self._begun.unlink(missing_ok=True)
+
+    @OptionalSearch("the saved progress of roles")
+    def _check_return(self, name: str, error: BaseException | None) -> None:
+        if error is None and not self._has_never_run:
+            self._warn(self._find_unsaved([name]))
+
+    @OptionalSearch("the saved progress of roles")
+    def _check_stop(self) -> None:
+        self._has_never_run = bool(self._actor.report().get("missing_members"))
+        if self._has_never_run or not self._find_unsaved(self._actor.roles):
+            self._begun.unlink(missing_ok=True)
+
+    def _find_unsaved(self, names: Iterable[str]) -> list[str]:
+        """Return those of the named roles that must save their progress, and have not."""
+        roles = dict(self._actor.roles)
+        runnables = [name for name in names if name in roles and _must_save_progress(type(roles[name]))]
+        if not self._saved.issuperset(runnables):  # the checkpoint may be large
+            found = _read_saved_roles(self._folder, self._actor.profile.name)
+            self._saved.update(name for name, saved in found.items() if saved.has_state)
+        return [name for name in runnables if name not in self._saved]
+
+    def _warn(self, names: Iterable[str]) -> None:
+        for name in sorted(set(names) - self._named):
+            self._named.add(name)
+            with self._actor.ctx.activate():
+                logger.warning(
+                    "the checkpoints have no progress of %s, so its run() starts from scratch on resume. To "
+                    "continue it, %s. If it has nothing to save, set needs_no_checkpoint = True in its class",
+                    name,
+                    HOW_TO_SAVE,
+                )
 
 
 def _read_saved_roles(folder: Path | None, actor: str) -> dict[str, _SavedRole]:
     """Read an actor's checkpoint, and summarise it for each role. Return {} if there is no checkpoint."""
-    if folder is None or not (folder / f"{actor}{SUFFIX}").exists():
+    if folder is None:
         return {}
     return {
         role: _SavedRole(
             bool(saved["answers"]) or "state" in saved,
             frozenset(caller[1] for caller, _, _ in saved["answers"]) - {role},
         )
-        for role, saved in Checkpoints(folder, actor, {}, Elements(), resume=True).waiting.items()
+        for role, saved in read_saved_roles(folder, actor).items()
     }
 
 

@@ -75,6 +75,8 @@ class Conductor(rml.Role, rml.Runnable):
     Its relationships are `coordinator`, and `recorder`, which is called when the run begins.
     """
 
+    needs_no_checkpoint = True
+
     def __init__(self, rounds: int, select_ratio: float) -> None:
         super().__init__()
         self.rounds = rounds

@@ -34,7 +34,7 @@ class Unsaved:
     @OptionalSearch("the unsaved attributes of roles")
     def watch(self, name: str, role: object) -> None:
         """Remember the attributes of a role that is about to start."""
-        if not isinstance(role, Stateful):
+        if not isinstance(role, Stateful) and not has_nothing_to_save(type(role)):
             self._before[name] = {
                 attribute: copy.copy(value) if isinstance(value, _CONTAINERS) else value
                 for attribute, value in vars(role).items()
@@ -77,6 +77,11 @@ def warn_of_unsaved_handlers(name: str, role: object, handlers: Collection[str])
         f"changes there. Declare each task and service that changes {cls.__qualname__} with checkpoint=True, "
         "and call save_checkpoint() in such an event handler",
     )
+
+
+def has_nothing_to_save(cls: type) -> bool:
+    """Return True if a role's class sets `needs_no_checkpoint`, or has an empty ``state_dict``."""
+    return getattr(cls, "needs_no_checkpoint", False) or _is_empty(getattr(cls, "state_dict", None))
 
 
 def _is_empty(method: object) -> bool:
