@@ -481,6 +481,48 @@ def test_a_running_application_is_recorded_until_ctrl_c(
     assert (folder / "report.html").exists()
 
 
+QUICK_LEARNER = """
+import roleml.essentials as rml
+
+
+class Learner(rml.Role, rml.Runnable):
+    metrics = rml.Metrics()
+
+    def run(self):
+        for step in range(100):
+            self.metrics.log(step, loss=1.0)
+
+
+class Mute(rml.Role):
+    pass
+"""
+
+
+@pytest.mark.parametrize("code_folder", [".", "elsewhere"])
+def test_a_configured_actor_that_starts_after_the_recording_is_recorded_from_its_first_entry(
+    actors: Actors, url: str, management: list[str], tmp_path: Path, code_folder: str
+) -> None:
+    (tmp_path / code_folder).mkdir(exist_ok=True)
+    (tmp_path / code_folder / "quick.py").write_text(QUICK_LEARNER, encoding="utf-8")
+    late = {"name": "late", "roles": {"learner": "quick.Learner", "mute": "quick.Mute"}}
+    (tmp_path / "app.json").write_text(json.dumps({"profiles": [late], "experiment": {}}), encoding="utf-8")
+    actors.start("early", {"trainer": Learner()})
+    file = tmp_path / "run" / "record.jsonl"
+    with Program(
+        tmp_path, "roleml", "record", "app.json", "-o", "run", "--broker", url, *management
+    ) as record:
+        record.line_with("recording 1 roles")
+        run = ["run", "app.json", "--actor", "late", "--src", code_folder, "--exit-when-done"]
+        with Program(tmp_path, "roleml", *run, "--broker", url) as late_actor:
+            assert late_actor.end() == 0, late_actor.text
+        wait_until(lambda: file.exists() and len(read_record(file)) == 100)
+        record.interrupt()
+        assert record.end() == 0, record.text
+    assert [entry.step for entry in read_record(file)] == list(range(100))
+    assert "100 entries of 2 roles" in record.text
+    assert not re.search("lacks|cannot subscribe", record.text)
+
+
 def test_recording_for_a_given_time_and_unknown_formats(
     actors: Actors, url: str, management: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import positive
 from roleml.cli.launch import add_expected, add_management, add_observing
-from roleml.cli.surveying import expected_actors, surveyor_of
+from roleml.cli.surveying import surveyor_of
 from roleml.cli.watching import announce, write_report
 from roleml.hosting.foreground import telling
 from roleml.runs.folder import RUNS, new_run_folder
@@ -21,14 +21,15 @@ from roleml.shared.system_errors import require_writable
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
+    from roleml.core.context import RoleInstanceID
     from roleml.library.recorder.recording import Recording
     from roleml.monitoring.survey import Surveyor
 
 
 DESCRIPTION = """\
 Record the metrics that running roles log, until Ctrl-C, and create a report of them (report.html). Actors
-that start later are recorded, too. The actors are found through the broker's management plugin, or a
-configuration."""
+that start later are recorded, too, but their first metrics only if CONFIG names their roles. The actors are
+found through the broker's management plugin, or through CONFIG."""
 
 EXIT_CODES = """\
 exit codes: 0 stopped by Ctrl-C, SIGTERM or --for; 2 usage error; 3 the broker cannot be reached, or the
@@ -84,7 +85,8 @@ def run(arguments: argparse.Namespace) -> int:
     for name in formats:
         if name not in FORMATS:
             raise CommandError(f"unknown format {name!r}{did_you_mean(name, FORMATS)}")
-    expected, broker = expected_actors(arguments), reachable_broker(arguments.broker)
+    expected, sources = _read_configured(arguments.config)
+    broker = reachable_broker(arguments.broker)
     name = arguments.name or observer_name()
     folder = arguments.output or new_run_folder(RUNS, "record")
     require_writable(folder)
@@ -97,6 +99,7 @@ def run(arguments: argparse.Namespace) -> int:
         try:
             actor = recording.actor
             check_owner(actor, name)
+            recording.expect(sources)
             surveyor = surveyor_of(name, actor.reports_of, arguments, expected)
             _follow(recording, surveyor, arguments.seconds)
         except Interruption:
@@ -106,6 +109,30 @@ def run(arguments: argparse.Namespace) -> int:
     if "jsonl" in formats:
         write_report(folder)
     return 0
+
+
+def _read_configured(config: str | None) -> tuple[list[str], list[RoleInstanceID]]:
+    """Return the actors of a configuration, and their roles that may log metrics.
+
+    A role whose class cannot be imported on this machine is included.
+
+    Raises:
+        CommandError: the file cannot be read.
+    """
+    if config is None:
+        return [], []
+    from roleml.core.context import RoleInstanceID
+    from roleml.core.role.metrics import METRICS
+    from roleml.experiments.checks.files import read_or_refuse
+
+    check = read_or_refuse(config)
+    sources = [
+        RoleInstanceID(actor.name, name)
+        for actor in check.actors_with_roles.values()
+        for name, role in actor.roles.items()
+        if role.cls is None or METRICS in role.cls.events
+    ]
+    return list(check.actors), sources
 
 
 def _follow(recording: Recording, surveyor: Surveyor, seconds: float | None) -> None:

@@ -98,6 +98,7 @@ class Events:
             for inlet in self._inlets.all()
             for each in inlet.all()
             if each.since is None and not inlet.discontinued
+            if not self.losses.tolerates_missing_channels(each.subscriber)
         ]
         waiting = [each for each in found if not self._mailbox.is_down(each.origin.source.actor_name)]
         return [each for each in found if each.is_refused] + [each for each in waiting if not each.is_refused]
@@ -280,6 +281,8 @@ class Events:
                 each.is_refused = True
         source, channel = inlet.origin
         for each in refused:
+            if self.losses.tolerates_missing_channels(each.subscriber):
+                continue
             sequel = "; it asks again when that actor restarts" if each.tag else ""
             logger.error(
                 "%s cannot subscribe to %s of %s: %s%s", each.subscriber, channel, source, error, sequel

@@ -43,6 +43,10 @@ class MissedEvents:
         role = self._roles.get(name)
         return role is not None and not role.tolerates_missed_events
 
+    def tolerates_missing_channels(self, name: str) -> bool:
+        """Return True if a role subscribes without knowing whether its sources have the event."""
+        return getattr(self._roles.get(name), "_tolerates_missing_channels", False)
+
     def needs_first_events(self, inlet: Inlet) -> bool:
         """Return True if the source of a channel has to wait for this actor before its first event."""
         if inlet.discontinued or inlet.origin.is_status:

@@ -50,6 +50,25 @@ def test_a_recording_waits_as_long_as_actors_answer(
     assert (len(read_record(tmp_path / RECORD)), gaps_of(tmp_path)) == (4, [])
 
 
+def test_expected_roles_are_recorded_from_their_first_entry(
+    actors: Actors, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    early, late = Learner(), Learner()
+    actors.start("early", {"learner": early})
+    early.metrics.log(0, loss=1.0)  # before the recording
+    with Recording(actors.broker, tmp_path) as recording:
+        recording.expect([at("early/learner"), at("late/learner"), at("late/mute"), at("never/learner")])
+        recording.follow(["early"])
+        actors.start("late", {"learner": late, "mute": rml.Role()})
+        for role in (early, late):
+            role.metrics.log(1, loss=0.5)
+        recording.finish()
+        assert "unaccepted_subscriptions" not in recording.actor.report()
+    entries = sorted((str(entry.source), entry.step) for entry in read_record(tmp_path / RECORD))
+    assert (entries, gaps_of(tmp_path)) == ([("early/learner", 1), ("late/learner", 1)], [])
+    assert [record.message for record in caplog.records if record.levelname in ("WARNING", "ERROR")] == []
+
+
 def test_lost_entries_and_those_of_a_late_actor_are_counted(
     actors: Actors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
