@@ -1,5 +1,4 @@
-# distilgpt2 in two stages. The second one has two replicas, and the one in use is killed.
-wait_for_members_s: 300
+# distilgpt2 in two stages. The second one has two replicas, and the one in use is killed. So is the head.
 profiles:
   - name: tail1
     roles: &tail {tail: {class: stages.Tail, options: &model {model: distilbert/distilgpt2, cut: 3}}}
@@ -10,7 +9,11 @@ profiles:
   - name: user
     roles: {reader: {class: stages.Reader, options: {prompt: The history of the city began when, count: 12}}}
     relationships: {head: [front/head]}
+    wait_for_members_s: 300
 experiment:
+  stored_tasks: true
+  actor: {checkpoint: $run/checkpoints}
   devices:
     tail1: {latency_ms: 250, running: [[0, 4]]}
     tail2: {latency_ms: 250}
+    front: {running: [[0, 5.5], [6, null]]}

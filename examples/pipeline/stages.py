@@ -1,7 +1,8 @@
-"""GPT-2 as a pipeline of two stages. If a replica of the second stage is lost, another one takes over."""
+"""GPT-2 as a pipeline of two stages. Each of its actors may crash, and the text stays the same."""
 
 from __future__ import annotations
 
+import threading
 import uuid
 from typing import Any
 
@@ -12,8 +13,11 @@ import roleml.essentials as rml
 
 
 def apply(blocks: Any, hidden: torch.Tensor, cache: DynamicCache) -> torch.Tensor:
+    """Pass new tokens through the blocks. Each attends to the cached tokens, and to no later one."""
     for block in blocks:
-        hidden = block(hidden, cache, use_cache=True)
+        cached, new = cache.get_seq_length(block.attn.layer_idx), hidden.shape[1]
+        causal_mask = hidden.new_full((1, 1, new, cached + new), -torch.inf).triu(cached + 1)
+        hidden = block(hidden, cache, causal_mask, use_cache=True)
     return hidden
 
 
@@ -44,6 +48,8 @@ class Head(rml.Role):
 
     def __init__(self, model: str, cut: int) -> None:
         super().__init__()
+        if cut < 1:
+            raise ValueError(f"cut is {cut}, but the head needs at least one block")
         whole = AutoModelForCausalLM.from_pretrained(model).requires_grad_(False).transformer
         self.words, self.positions, self.blocks = whole.wte, whole.wpe, whole.h[:cut]
         self.tokenizer = AutoTokenizer.from_pretrained(model)
@@ -51,7 +57,8 @@ class Head(rml.Role):
     @rml.Task(expand=True, self_contained=True)
     def generate(self, reader: rml.RoleInstanceID, prompt: str, count: int) -> str:
         tokens, cache = self.tokenizer.encode(prompt), DynamicCache()
-        end = len(tokens) + count
+        start, end = len(tokens), len(tokens) + count
+        tokens += self.call(reader, "get-tokens")  # after a crash, continue with those that it has
         history = [self.encode(tokens, cache)]
         while len(tokens) < end:
             key, hidden = uuid.uuid4().hex, torch.cat(history, dim=1)  # a new session replays the history
@@ -61,9 +68,11 @@ class Head(rml.Role):
                         job = session.submit("next-token", {"key": key}, {"hidden": hidden})
                         if isinstance(error := job.exception(), rml.HandlerError) and error.lost:
                             break
-                        tokens.append(job.result())
-                        text = self.tokenizer.decode(tokens[-1])
-                        self.call(reader, "show", {"text": text, "tail": session.member})
+                        position, token = len(tokens) - start, job.result()
+                        text = self.tokenizer.decode(token)
+                        args = {"position": position, "token": token, "text": text, "tail": session.member}
+                        self.call(reader, "show", args)
+                        tokens.append(token)
                         hidden = self.encode(tokens[-1:], cache)
                         history.append(hidden)
                 finally:
@@ -78,13 +87,32 @@ class Head(rml.Role):
 class Reader(rml.Role, rml.Runnable):
     """Asks for a text, and prints each token as it is made."""
 
+    heads = rml.WorkerPool("head", attempts=20)
+
     def __init__(self, prompt: str, count: int) -> None:
         super().__init__()
         self.request = {"prompt": prompt, "count": count}
+        self.tokens: list[int] = []
+        self.lock = threading.Lock()
+
+    def state_dict(self) -> list[int]:
+        return list(self.tokens)
+
+    def load_state_dict(self, state_dict: list[int]) -> None:
+        self.tokens = state_dict
 
     @rml.Service(expand=True)
-    def show(self, _: rml.RoleInstanceID, text: str, tail: rml.RoleInstanceID) -> None:
-        print(f"{tail.actor_name}: {text!r}", flush=True)
+    def get_tokens(self, _: rml.RoleInstanceID) -> list[int]:
+        return list(self.tokens)
+
+    @rml.Service(expand=True, checkpoint=True)
+    def show(
+        self, _: rml.RoleInstanceID, position: int, token: int, text: str, tail: rml.RoleInstanceID
+    ) -> None:
+        with self.lock:
+            if position == len(self.tokens):  # a job may run twice, and then sends a token again
+                print(f"{tail.actor_name}: {text!r}", flush=True)
+                self.tokens.append(token)
 
     def run(self) -> None:
-        print(repr(self.call_task("head", "generate", self.request).result()), flush=True)
+        print(repr(self.heads.submit("generate", self.request).result()), flush=True)

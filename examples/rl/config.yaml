@@ -1,5 +1,5 @@
 # Four workers, a buffer and a learner. One worker is ten times slower, and one is killed and returns.
-wait_for_members_s: 60
+# The centre is killed too, and resumes from its checkpoint.
 profiles:
   - name: center
     roles: {buffer: reinforce.Buffer, learner: reinforce.Learner}
@@ -13,5 +13,8 @@ profiles:
     roles: {worker: {class: reinforce.Worker, options: {step_s: 0.002}}}
     relationships: *center
 experiment:
+  stored_tasks: true
+  actor: {checkpoint: $run/checkpoints}
   devices:
     killed: {running: [[0, 4], [9, null]]}
+    center: {running: [[0, 6], [7, null]]}

@@ -19,6 +19,8 @@ MOST_EPISODES = 10_000
 class Worker(rml.Role, rml.Runnable):
     """Plays episodes. Each step of its environment takes `step_s` seconds."""
 
+    needs_no_checkpoint = True
+
     def __init__(self, step_s: float) -> None:
         super().__init__()
         self.step_s = step_s
@@ -39,7 +41,8 @@ class Worker(rml.Role, rml.Runnable):
                 return
             gradient, reward = self.play(env, theta)
             episode = {"version": version, "reward": reward}
-            self.call_task("buffer", "put", episode, {"gradient": gradient}).result()
+            with contextlib.suppress(rml.TaskResultTimeoutError):  # the centre is away, perhaps for good
+                self.call_task("buffer", "put", episode, {"gradient": gradient}).result(timeout=5)
 
     def play(self, env: Any, theta: np.ndarray) -> tuple[np.ndarray, float]:
         """Return the gradient of the actions' log-probability, and the return of one episode."""
@@ -84,20 +87,30 @@ class Learner(rml.Role, rml.Runnable):
     def __init__(self, batch_size: int = 8, lr: float = 0.5, max_lag: int = 3, goal: float = 475) -> None:
         super().__init__()
         self.batch_size, self.lr, self.max_lag, self.goal = batch_size, lr, max_lag, goal
+        self.state = np.zeros(4), 0, list[float]()
+
+    def state_dict(self) -> Any:
+        return self.state
+
+    def load_state_dict(self, state_dict: Any) -> None:
+        self.state = state_dict
 
     def run(self) -> None:
-        theta, version, returns = np.zeros(4), 0, list[float]()
+        theta, version, returns = self.state
         while len(returns) < 100 or np.mean(returns[-100:]) < self.goal:
+            self.save_checkpoint()  # before any worker sees this version
             self.policy.publish({"version": version, "is_final": False}, {"theta": theta})
             batch = [self.take_fresh_episode(version) for _ in range(self.batch_size)]
             rewards = np.array([episode["reward"] for episode in batch])
             step = (rewards - rewards.mean()) @ np.array([episode["gradient"] for episode in batch])
-            theta += self.lr * step / (np.linalg.norm(step) + 1e-9)
+            theta = theta + self.lr * step / (np.linalg.norm(step) + 1e-9)
             version += 1
-            returns += rewards.tolist()
+            returns = returns + rewards.tolist()
             self.metrics.log(version, mean_return=np.mean(returns[-100:]))
+            self.state = theta, version, returns
             if len(returns) > MOST_EPISODES:
                 raise RuntimeError(f"{len(returns)} episodes have not reached a mean return of {self.goal}")
+        self.save_checkpoint()
         self.policy.publish({"version": version, "is_final": True}, {"theta": theta})
         self.policy.flush(timeout_s=60)
         print(f"a mean return of {np.mean(returns[-100:]):.0f} after {len(returns)} episodes")
@@ -107,5 +120,5 @@ class Learner(rml.Role, rml.Runnable):
             if episode := self.call("buffer", "take"):
                 lag = version - episode["version"]
                 self.metrics.log(version, **{f"lag_{episode['worker']}": lag})
-                if lag <= self.max_lag:
+                if 0 <= lag <= self.max_lag:  # a restart without a checkpoint makes the lag negative
                     return episode
