@@ -23,10 +23,12 @@ _HEADER_SIZE = struct.Struct("<Q")
 def write_safetensors(model: Any, file: IO[bytes]) -> None:
     """Write the parameters of a torch model, as `get_params` returns them, in the format safetensors.
 
-    The format is for dense tensors. Anything else, such as the extra state of a module, is left out with a
-    warning. In a configuration, this is `serializer: safetensors`.
+    A plain `torch.nn.Module` gives its `state_dict`. The format is for dense tensors. Anything else, such as
+    the extra state of a module, is left out with a warning. In a configuration, this is
+    `serializer: safetensors`.
     """
-    params = params_to_read(model)
+    is_plain_module = isinstance(model, torch.nn.Module) and not hasattr(model, "get_params")
+    params = model.state_dict() if is_plain_module else params_to_read(model)
     stored = {name: value for name, value in params.items() if _can_be_stored(value)}
     omitted = params.keys() - stored.keys()
     if omitted:

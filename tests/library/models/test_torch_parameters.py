@@ -249,6 +249,13 @@ def test_the_file_of_a_model_has_all_tensors_and_the_log_names_the_rest(
     assert_same(model, other)
 
 
+def test_the_file_of_a_plain_module_has_its_parameters_and_buffers() -> None:
+    module, file = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.BatchNorm1d(3)), io.BytesIO()
+    module(torch.rand(4, 2))
+    write_safetensors(module, file)
+    torch.testing.assert_close(load(file.getvalue()), dict(module.state_dict()), rtol=0, atol=0)
+
+
 def test_models_pickled_by_earlier_versions_can_be_trained() -> None:
     model, reference = trained(), trained()
     state = {name: value for name, value in vars(model).items() if name not in {"_dropped", "skip_frozen"}}
