@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import ast
+import csv
+import json
 import os
 import re
 import shutil
 import signal
+from contextlib import ExitStack
 
 import pytest
+import yaml
 
+import roleml.essentials as rml
 from examples.tools import rl_plot
 from examples.tools.table import EXAMPLES_FOLDER
-from tests.actors import DEADLINE_S, Actors
+from roleml.core.actor.checkpoints import read_saved_roles
+from roleml.testing import hosted
+from tests.actors import DEADLINE_S, Actors, at, wait_until
 from tests.programs import Program, run_program
 
 PROMPT, COUNT = "The history of the city began when", 12
@@ -40,7 +47,7 @@ def simulate(folder, config):
 def run_as_processes(folder, config, broker_url, cue, choose_victim):
     """Return the output of `roleml batch`. At the first line with the `cue`, one actor is killed."""
     options = ["--exit-when-done", "--restart", "on-failure", "--broker", broker_url, "-o", "run"]
-    options += ["--src", str((folder / config).parent)]
+    options += ["--src", str((folder / config).parent), "--checkpoint", "saved"]
     actors = Actors()
     actors.broker = broker_url
     try:
@@ -54,6 +61,33 @@ def run_as_processes(folder, config, broker_url, cue, choose_victim):
         actors.stop()
 
 
+def sweep_with_crashes(folder, config, devices, seeds):
+    """Run a sweep in which each actor crashes at random times, and return the folders of its runs."""
+    content = yaml.safe_load((folder / config).read_text(encoding="utf-8"))
+    content["experiment"] |= {"devices": {".*": devices}, "clock": "virtual"}
+    content["experiment"]["actor"]["src"] = str((folder / config).parent)
+    (folder / "crashes.json").write_text(json.dumps(content), encoding="utf-8")
+    command = ("roleml", "sweep", "crashes.json", "--seeds", str(seeds), "--strict", "-o", "sweep")
+    with Program(folder, *command) as sweep:
+        for _ in range(seeds):
+            sweep.line_with("seed=")
+        assert sweep.end() == 0, sweep.text
+    return [folder / "sweep" / f"seed={seed}" for seed in range(seeds)]
+
+
+def crashed_actors(runs):
+    logs = "".join((run / "logs.jsonl").read_text(encoding="utf-8") for run in runs)
+    return set(re.findall(r"(\w+) crashes", logs))
+
+
+SEEDS = [3, pytest.param(100, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
+
+
+def logged_versions(run):
+    with (run / "record.csv").open(encoding="utf-8", newline="") as file:
+        return [int(row["step"]) for row in csv.DictReader(file) if row["name"] == "mean_return"]
+
+
 def curves_at_goal(folder, output):
     assert int(re.search(r"a mean return of (\d+) after \d+ episodes", output)[1]) >= 475
     curves = rl_plot.read_curves(folder / "run" / "record.csv")
@@ -61,15 +95,49 @@ def curves_at_goal(folder, output):
     return curves
 
 
-def test_the_learner_reaches_its_goal_with_a_slow_worker_and_a_killed_one(tmp_path):
+def test_the_learner_reaches_its_goal_although_a_worker_and_the_centre_are_killed(tmp_path):
     curves = curves_at_goal(tmp_path, simulate(tmp_path, RL))
     assert max(lag for _, lag in curves["lag_slow"]) > rl_plot.MAX_LAG
     before = [time_s for time_s, _ in curves["lag_killed"] if time_s < 8.5]
     after = [lag for time_s, lag in curves["lag_killed"] if time_s >= 8.5]
     assert max(before) < 4.5
     assert after[0] <= 1  # the new process has begun with the latest policy
+    versions = logged_versions(tmp_path / "run")
+    assert versions == list(range(1, len(versions) + 1))
     assert rl_plot.main([str(tmp_path / "run")]) == 0
     assert (tmp_path / "run" / "rl.png").stat().st_size > 10_000
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", SEEDS)
+def test_the_learner_reaches_its_goal_although_each_actor_crashes(tmp_path, seeds):
+    runs = sweep_with_crashes(tmp_path, RL, {"mean_running_s": 5, "mean_crashed_s": 2}, seeds)
+    for run in runs:
+        versions = logged_versions(run)
+        assert versions == list(range(1, len(versions) + 1)), run
+        curves = rl_plot.read_curves(run / "record.csv")
+        assert curves.pop("mean_return")[-1][1] >= 475
+        assert min(lag for curve in curves.values() for _, lag in curve) == 0
+    assert crashed_actors(runs) == {"center", "fast1", "fast2", "slow", "killed"}
+
+
+def test_the_learner_drops_episodes_of_old_versions_and_of_versions_that_it_has_lost():
+    from examples.rl.reinforce import Learner
+
+    class Buffer(rml.Role):
+        versions = iter([56, 6, 1, 2, 5])
+
+        @rml.Service(expand=True)
+        def take(self, _):
+            return {"worker": "a", "version": next(self.versions)}
+
+    class Taking(Learner):
+        def run(self):
+            self.taken = [self.take_fresh_episode(5)["version"] for _ in range(2)]
+
+    with hosted(Taking(), members={"buffer": [Buffer()]}) as learner:
+        learner.wait_for_run()
+    assert learner.role.taken == [2, 5]
 
 
 def test_the_plot_needs_a_run_of_the_example(tmp_path, capsys):
@@ -80,15 +148,48 @@ def test_the_plot_needs_a_run_of_the_example(tmp_path, capsys):
 
 @pytest.mark.long
 @pytest.mark.posix
-def test_the_learner_reaches_its_goal_as_processes(tmp_path, broker_url):
-    output = run_as_processes(tmp_path, RL, broker_url, "mean_return", lambda _: "killed")
+@pytest.mark.parametrize("victim", ["killed", "center"])
+def test_the_learner_reaches_its_goal_as_processes(tmp_path, broker_url, victim):
+    output = run_as_processes(tmp_path, RL, broker_url, "mean_return", lambda _: victim)
+    assert ("role learner continues from the checkpoint" in output) == (victim == "center")
+    versions = logged_versions(tmp_path / "run")
+    assert versions == sorted(versions)
     curves = curves_at_goal(tmp_path, output)
     assert {name for name in curves if name.startswith("lag_")} == {
         f"lag_{worker}" for worker in ("fast1", "fast2", "slow", "killed")
     }
 
 
-def save_tiny_model(folder):
+@pytest.mark.long
+@pytest.mark.posix
+@pytest.mark.parametrize("next_folder", ["saved", "empty"])
+def test_all_workers_end_with_a_centre_that_was_killed(tmp_path, broker_url, next_folder):
+    def start(actor, checkpoints):
+        options = ["--src", str(EXAMPLES_FOLDER / "rl"), "--broker", broker_url, "--exit-when-done"]
+        options += ["--actor", actor, "--checkpoint", checkpoints, "--resume"]
+        program = stack.enter_context(Program(tmp_path, "roleml", "run", RL, *options))
+        program.line_with("actor starts running")
+        return program
+
+    def saved_version():
+        saved = read_saved_roles(tmp_path / "saved", "center")
+        return saved["learner"]["state"][1] if saved else 0
+
+    with ExitStack() as stack:
+        workers = [start(name, "saved") for name in ("fast1", "fast2", "slow", "killed")]
+        first = start("center", "saved")
+        wait_until(lambda: saved_version() >= 20)
+        first.kill()
+        first.end()
+        center = start("center", next_folder)
+        for program in (center, *workers):
+            assert program.end() == 0, program.text
+            assert "no progress" not in program.text
+    assert int(re.search(r"a mean return of (\d+)", center.text)[1]) >= 475
+    assert ("role learner continues from the checkpoint" in center.text) == (next_folder == "saved")
+
+
+def save_tiny_model(folder, attention="sdpa"):
     """Save a GPT-2 with random weights, whose next token depends on all earlier ones."""
     import torch
     import transformers
@@ -103,6 +204,9 @@ def save_tiny_model(folder):
     with torch.random.fork_rng():
         torch.manual_seed(0)
         transformers.GPT2LMHeadModel(config).save_pretrained(folder)
+    file = folder / "config.json"
+    settings = json.loads(file.read_text(encoding="utf-8")) | {"attn_implementation": attention}
+    file.write_text(json.dumps(settings), encoding="utf-8")
 
 
 def text_of_whole_model(name, count):
@@ -111,11 +215,8 @@ def text_of_whole_model(name, count):
 
     model = transformers.AutoModelForCausalLM.from_pretrained(name)
     tokenizer = transformers.AutoTokenizer.from_pretrained(name)
-    tokens = tokenizer.encode(PROMPT)
-    with torch.no_grad():
-        for _ in range(count):  # without any cache
-            tokens.append(int(model(torch.tensor([tokens])).logits[0, -1].argmax()))
-    return tokenizer.decode(tokens)
+    tokens = model.generate(torch.tensor([tokenizer.encode(PROMPT)]), max_new_tokens=count, do_sample=False)
+    return tokenizer.decode(tokens[0])
 
 
 def copy_pipeline(folder, old, new):
@@ -124,31 +225,105 @@ def copy_pipeline(folder, old, new):
     config.write_text(config.read_text(encoding="utf-8").replace(old, new), encoding="utf-8")
 
 
-def text_after_failover(output, count):
-    tails = re.findall(r"\b(tail\d): ['\"]", output)
-    assert len(tails) == count
-    assert tails[0] != tails[-1]
+def shown_tokens(output):
+    """Return the replicas and the texts of the tokens that the reader has printed."""
+    shown = re.findall(r"\b(tail\d): (['\"].*)", output)
+    return [tail for tail, _ in shown], [ast.literal_eval(text) for _, text in shown]
+
+
+def final_text(output):
     return ast.literal_eval(re.search(r"['\"]The history.*", output)[0])
 
 
 @pytest.mark.slow
-def test_the_pipeline_gives_the_whole_models_text_although_a_replica_is_killed(tmp_path):
+@pytest.mark.parametrize("attention", ["sdpa", "eager"])
+def test_the_pipeline_gives_the_whole_models_text_although_a_replica_and_the_head_are_killed(
+    tmp_path, attention
+):
+    save_tiny_model(tmp_path / "tiny", attention)
+    copy_pipeline(tmp_path, MODEL, str(tmp_path / "tiny"))
+    expected = text_of_whole_model(tmp_path / "tiny", COUNT)
+    output = simulate(tmp_path, "config.yaml")
+    tails, tokens = shown_tokens(output)
+    assert (final_text(output), tokens) == (expected, expected.split()[-COUNT:])
+    assert tails[0] != tails[-1]
+    assert len(set(tokens)) > 3
+    assert crashed_actors([tmp_path / "run"]) == {"tail1", "front"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cut", [1, 3, 6])
+@pytest.mark.parametrize("attention", ["sdpa", "eager"])
+def test_the_stages_give_the_models_logits_for_several_tokens_on_a_filled_cache(tmp_path, attention, cut):
+    import torch
+    import transformers
+
+    from examples.pipeline.stages import Head, Tail, apply
+
+    save_tiny_model(tmp_path, attention)
+    model = transformers.AutoModelForCausalLM.from_pretrained(tmp_path).requires_grad_(False)
+    assert model.config._attn_implementation == attention
+    head, tail = Head(str(tmp_path), cut), Tail(str(tmp_path), cut)
+    head_cache, tail_cache = transformers.DynamicCache(), transformers.DynamicCache()
+    chunks = [[5, 9, 2], [40], [7, 7, 100, 3], [11, 12]]
+    hidden = [apply(tail.blocks, head.encode(chunk, head_cache), tail_cache) for chunk in chunks]
+    expected = model(torch.tensor([[token for chunk in chunks for token in chunk]])).logits
+    torch.testing.assert_close(tail.to_logits(torch.cat(hidden, dim=1)), expected, rtol=1e-3, atol=1e-3)
+
+
+@pytest.mark.slow
+def test_a_head_without_blocks_is_rejected():
+    from examples.pipeline.stages import Head
+
+    with pytest.raises(ValueError, match="the head needs at least one block"):
+        Head(MODEL, 0)
+
+
+@pytest.mark.slow
+def test_the_reader_prints_each_position_once_and_in_order(capsys):
+    from examples.pipeline.stages import Reader
+
+    class Waiting(Reader):
+        def run(self):
+            pass
+
+    with hosted(Waiting(PROMPT, 3)) as reader:
+        for position in (2, 0, 0, 1, 0, 1, 2):
+            token = {"position": position, "token": position + 10, "text": "abc"[position]}
+            reader.call("show", {**token, "tail": at("tail1/tail")})
+        assert reader.call("get-tokens") == [10, 11, 12]
+    assert shown_tokens(capsys.readouterr().out)[1] == ["a", "b", "c"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", SEEDS)
+def test_the_reader_gets_each_token_once_although_each_actor_crashes(tmp_path, seeds):
     save_tiny_model(tmp_path / "tiny")
     copy_pipeline(tmp_path, MODEL, str(tmp_path / "tiny"))
-    text = text_after_failover(simulate(tmp_path, "config.yaml"), COUNT)
-    assert text == text_of_whole_model(tmp_path / "tiny", COUNT)
-    assert len(set(text.split()[-COUNT:])) > 3
+    expected = text_of_whole_model(tmp_path / "tiny", COUNT)
+    devices = {"mean_running_s": 4, "mean_crashed_s": 1, "latency_ms": [1, 100]}
+    runs = sweep_with_crashes(tmp_path, "config.yaml", devices, seeds)
+    for run in runs:
+        output = (run / "output.txt").read_text(encoding="utf-8")
+        assert (final_text(output), shown_tokens(output)[1]) == (expected, expected.split()[-COUNT:]), run
+    assert crashed_actors(runs) == {"tail1", "tail2", "front", "user"}
 
 
 @pytest.mark.long
 @pytest.mark.posix
-def test_distilgpt2_gives_the_documented_text_as_processes(tmp_path, broker_url):
+@pytest.mark.parametrize("victim", [None, "front", "user"], ids=["replica", "head", "reader"])
+def test_distilgpt2_gives_the_documented_text_as_processes(tmp_path, broker_url, victim):
     count = 40  # so that the kill comes before the end
     expected = text_of_whole_model(MODEL, count)
     copy_pipeline(tmp_path, f"count: {COUNT}", f"count: {count}")
     output = run_as_processes(
-        tmp_path, "config.yaml", broker_url, ": ' the'", lambda line: re.search(r"tail\d", line)[0]
+        tmp_path, "config.yaml", broker_url, ": ' the'", lambda line: victim or re.search(r"tail\d", line)[0]
     )
-    assert text_after_failover(output, count) == expected
+    tails, tokens = shown_tokens(output)
+    assert final_text(output) == expected
+    if victim is None:
+        assert tails[0] != tails[-1]
+    if victim != "user":  # a kill between printing a token and saving it repeats that token
+        assert PROMPT + "".join(tokens) == expected
     page = (EXAMPLES_FOLDER / "pipeline" / "README.md").read_text(encoding="utf-8")
     assert expected.startswith(re.search(f"{PROMPT}.*", page)[0])
