@@ -180,6 +180,7 @@ PRINTS = {
     "plug-into-train.md": [r"round 5/5 +accuracy 0\.9"],
     "read-a-run.md": [r"client3 was the slowest client in 4 of 4 rounds: 78 s uploading, 0\.42 s training"],
     "checkpoints.md": [r"round 3/3", r"round 5/5"],
+    "resuming.md": [r"(?s)begins at step 0.*begins at step 20"],
 }
 
 
