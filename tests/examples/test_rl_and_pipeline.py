@@ -304,7 +304,7 @@ def test_the_reader_gets_each_token_once_although_each_actor_crashes(tmp_path, s
     devices = {"mean_running_s": 4, "mean_crashed_s": 1, "latency_ms": [1, 100]}
     runs = sweep_with_crashes(tmp_path, "config.yaml", devices, seeds)
     for run in runs:
-        output = (run / "output.txt").read_text(encoding="utf-8")
+        output = (run / "run.log").read_text(encoding="utf-8")
         assert (final_text(output), shown_tokens(output)[1]) == (expected, expected.split()[-COUNT:]), run
     assert crashed_actors(runs) == {"tail1", "tail2", "front", "user"}
 
