@@ -323,6 +323,8 @@ def test_distilgpt2_gives_the_documented_text_as_processes(tmp_path, broker_url,
     assert final_text(output) == expected
     if victim is None:
         assert tails[0] != tails[-1]
+    if victim == "front":
+        assert output.count("role instance (head) is READY") == 2
     if victim != "user":  # a kill between printing a token and saving it repeats that token
         assert PROMPT + "".join(tokens) == expected
     page = (EXAMPLES_FOLDER / "pipeline" / "README.md").read_text(encoding="utf-8")
