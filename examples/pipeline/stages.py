@@ -76,7 +76,7 @@ class Head(rml.Role):
                         hidden = self.encode(tokens[-1:], cache)
                         history.append(hidden)
                 finally:
-                    session.submit("forget", {"key": key})
+                    session.submit("forget", {"key": key}).exception()  # a lost replica has forgotten it
         return str(self.tokenizer.decode(tokens))
 
     def encode(self, tokens: list[int], cache: DynamicCache) -> torch.Tensor:
