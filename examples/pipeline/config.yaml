@@ -12,7 +12,6 @@ profiles:
     wait_for_members_s: 300
 experiment:
   stored_tasks: true
-  actor: {checkpoint: $run/checkpoints}
   devices:
     tail1: {latency_ms: 250, running: [[0, 4]]}
     tail2: {latency_ms: 250}

@@ -1,5 +1,4 @@
 # Four workers, a buffer and a learner. One worker is ten times slower, and one is killed and returns.
-# The centre is killed too, and resumes from its checkpoint.
 profiles:
   - name: center
     roles: {buffer: reinforce.Buffer, learner: reinforce.Learner}
@@ -14,7 +13,5 @@ profiles:
     relationships: *center
 experiment:
   stored_tasks: true
-  actor: {checkpoint: $run/checkpoints}
   devices:
     killed: {running: [[0, 4], [9, null]]}
-    center: {running: [[0, 6], [7, null]]}

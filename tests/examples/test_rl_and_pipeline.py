@@ -25,6 +25,7 @@ from tests.programs import Program, run_program
 PROMPT, COUNT = "The history of the city began when", 12
 MODEL = "distilbert/distilgpt2"
 RL = str(EXAMPLES_FOLDER / "rl" / "config.yaml")
+SEEDS = [3, pytest.param(100, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
 
 
 @pytest.mark.parametrize(("folder", "most"), [("rl", 100), ("pipeline", 110)])
@@ -35,9 +36,9 @@ def test_an_example_fits_on_a_page(folder, most):
     assert all(part in page for part in ("```mermaid", "## Results", f"examples/{folder}/config.yaml"))
 
 
-def simulate(folder, config):
+def simulate(folder, config, *options):
     code, output = run_program(
-        folder, "roleml", "simulate", config, "--clock", "virtual", "--strict", "-o", "run"
+        folder, "roleml", "simulate", config, "--clock", "virtual", "--strict", "-o", "run", *options
     )
     assert code == 0, output
     assert "Traceback" not in output
@@ -65,7 +66,7 @@ def sweep_with_crashes(folder, config, devices, seeds):
     """Run a sweep in which each actor crashes at random times, and return the folders of its runs."""
     content = yaml.safe_load((folder / config).read_text(encoding="utf-8"))
     content["experiment"] |= {"devices": {".*": devices}, "clock": "virtual"}
-    content["experiment"]["actor"]["src"] = str((folder / config).parent)
+    content["experiment"]["actor"] = {"checkpoint": "$run/checkpoints", "src": str((folder / config).parent)}
     (folder / "crashes.json").write_text(json.dumps(content), encoding="utf-8")
     command = ("roleml", "sweep", "crashes.json", "--seeds", str(seeds), "--strict", "-o", "sweep")
     with Program(folder, *command) as sweep:
@@ -80,9 +81,6 @@ def crashed_actors(runs):
     return set(re.findall(r"(\w+) crashes", logs))
 
 
-SEEDS = [3, pytest.param(100, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
-
-
 def logged_versions(run):
     with (run / "record.csv").open(encoding="utf-8", newline="") as file:
         return [int(row["step"]) for row in csv.DictReader(file) if row["name"] == "mean_return"]
@@ -95,17 +93,23 @@ def curves_at_goal(folder, output):
     return curves
 
 
-def test_the_learner_reaches_its_goal_although_a_worker_and_the_centre_are_killed(tmp_path):
+def test_the_learner_reaches_its_goal_with_a_slow_worker_and_a_killed_one(tmp_path):
     curves = curves_at_goal(tmp_path, simulate(tmp_path, RL))
     assert max(lag for _, lag in curves["lag_slow"]) > rl_plot.MAX_LAG
     before = [time_s for time_s, _ in curves["lag_killed"] if time_s < 8.5]
     after = [lag for time_s, lag in curves["lag_killed"] if time_s >= 8.5]
     assert max(before) < 4.5
     assert after[0] <= 1  # the new process has begun with the latest policy
-    versions = logged_versions(tmp_path / "run")
-    assert versions == list(range(1, len(versions) + 1))
     assert rl_plot.main([str(tmp_path / "run")]) == 0
     assert (tmp_path / "run" / "rl.png").stat().st_size > 10_000
+
+
+def test_the_learner_continues_with_its_last_version(tmp_path):
+    crash = "devices={center: {running: [[0, 6], [7, null]]}}"
+    curves_at_goal(tmp_path, simulate(tmp_path, RL, "--checkpoint", "saved", "--set", crash))
+    versions = logged_versions(tmp_path / "run")
+    assert versions == list(range(1, len(versions) + 1))
+    assert crashed_actors([tmp_path / "run"]) == {"center"}
 
 
 @pytest.mark.slow
