@@ -199,7 +199,7 @@ class ProgressWatch:
             self._begun.unlink(missing_ok=True)
 
     def _find_unsaved(self, names: Iterable[str]) -> list[str]:
-        """Return those of the named roles that must save their progress, and have not."""
+        """Return the named roles that must save their progress, and have not."""
         roles = dict(self._actor.roles)
         runnables = [name for name in names if name in roles and _must_save_progress(type(roles[name]))]
         if not self._saved.issuperset(runnables):  # the checkpoint may be large

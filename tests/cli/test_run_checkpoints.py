@@ -157,7 +157,7 @@ def test_an_example_that_is_stopped_before_its_members_come_is_not_named(tmp_pat
     folder = EXAMPLES_FOLDER / example
     command = ("roleml", "run", str(folder / "config.yaml"), "--src", str(folder), "--actor", actor, *RESUME)
     for _ in range(2):
-        with Program(tmp_path, *command) as program:
+        with Program(tmp_path, *command, "--stop-timeout", "0.1") as program:
             program.line_with("actor starts running")
             program.interrupt()
             assert program.end() == 130, program.text
