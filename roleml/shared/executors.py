@@ -6,7 +6,8 @@ thread whenever none is idle, and ends idle ones after a while. So waiting jobs 
 The ordered executor has a queue for each key, and one thread of the pool runs its jobs one after the other.
 If a job waits for something or takes long, another thread takes over the jobs behind it.
 
-Both know of waits through `waiting`. Each job begins with an empty context of context variables.
+Both know of waits through `waiting`. Each job begins with an empty context of context variables, and with
+torch's default modes.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from typing import Any
 from roleml.shared.explained_waits import ExplainedWait
 from roleml.shared.forks import call_in_forks
 from roleml.shared.resources import is_starved
+from roleml.shared.torch_modes import AUTOCAST_DTYPES, DEFAULT_MODES, TorchModes, read_modes, switch_modes
 from roleml.shared.waiting import SimulatedCrash, poll_s
 
 logger = logging.getLogger("roleml.threads")
@@ -193,6 +195,37 @@ def held_unless_waiting(acquire: Work, release: Work) -> Iterator[None]:
         release()
 
 
+def current_modes() -> TorchModes:
+    """Return this thread's modes of torch. This runs for each job, so the usual case calls no Python code."""
+    torch: Any = sys.modules.get("torch")
+    if torch is None:
+        return DEFAULT_MODES
+    try:
+        may_have_device = torch.overrides.has_torch_function_unary(None)  # a default device intercepts calls
+        has_autocast = any(map(torch.is_autocast_enabled, AUTOCAST_DTYPES))
+        are_default = torch.is_grad_enabled() and not has_autocast and not may_have_device
+    except (AttributeError, TypeError):  # its import is under way, or it is older than 2.4
+        return DEFAULT_MODES
+    return DEFAULT_MODES if are_default else read_modes()
+
+
+def restore_modes(wanted: TorchModes = DEFAULT_MODES) -> None:
+    """Give this thread these modes of torch, by default those of a new thread."""
+    current = current_modes()
+    if current != wanted:
+        switch_modes(current, wanted)
+
+
+@contextmanager
+def preserved_modes() -> Iterator[None]:
+    """Undo a block's changes to this thread's modes of torch."""
+    before = current_modes()
+    try:
+        yield
+    finally:
+        restore_modes(before)
+
+
 class Instant(partial[Any]):
     """A function that needs no thread of its own: it never waits, raises, or runs code of users.
 
@@ -352,6 +385,7 @@ class ElasticPool:
                 pass
             except BaseException:  # even SystemExit: the next job needs this thread
                 logger.exception("a background job failed")
+            restore_modes()
             del job  # its results may be large; do not hold them while idle
             if _here.worker is not worker:  # the job has forked, and the child ends with this thread
                 return

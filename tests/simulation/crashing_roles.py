@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import queue
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,7 @@ import roleml.essentials as rml
 CENTER = rml.RoleInstanceID("center", "center")
 #: all simulated processes share it, like a lock of a library
 LOCK = threading.Lock()
+QUEUE = queue.Queue()
 
 
 def write(*words):
@@ -90,11 +92,26 @@ class Script(rml.Role, rml.Runnable):
         with ThreadPoolExecutor() as executor:
             executor.submit(self.ticks).result()
 
+    def queues_jobs(self):
+        with ThreadPoolExecutor(1) as executor:
+            for _ in range(4):
+                executor.submit(self.tick_with_lock)
+
+    def tick_with_lock(self):
+        with LOCK:
+            time.sleep(2)
+            write_with_time("tick")
+
     def polls(self):
         for _ in range(5):
             with suppress(rml.HandlerError):
                 self.call(CENTER, "sleep", {"seconds": 1})
             write_with_time("tick")
+
+    def calls_each_hour(self):
+        for _ in range(5):
+            time.sleep(3600)
+            self.call(CENTER, "sleep", {"seconds": 0})
 
     def catches_everything(self):
         for _ in range(5):
@@ -152,11 +169,27 @@ class Script(rml.Role, rml.Runnable):
         self.stopped.wait()
 
 
+class Signaller(rml.Role, rml.Runnable):
+    """A role whose `stop()` fills the queue for which the same role of another actor waits."""
+
+    def run(self):
+        QUEUE.get()
+        write_with_time(self.id)
+
+    def stop(self):
+        for _ in range(2):
+            QUEUE.put(None)
+
+
 class Center(rml.Role):
     def __init__(self):
         super().__init__()
         self.is_first = not Path("started").exists()
         Path("started").touch()
+
+    @rml.MemberHandler("device")
+    def on_device(self, member, change):
+        pass
 
     @rml.Service(expand=True)
     def sleep(self, _, seconds):
