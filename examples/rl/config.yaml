@@ -1,5 +1,4 @@
 # Four workers, a buffer and a learner. One worker is ten times slower, and one is killed and returns.
-wait_for_members_s: 60
 profiles:
   - name: center
     roles: {buffer: reinforce.Buffer, learner: reinforce.Learner}
@@ -13,5 +12,6 @@ profiles:
     roles: {worker: {class: reinforce.Worker, options: {step_s: 0.002}}}
     relationships: *center
 experiment:
+  stored_tasks: true
   devices:
     killed: {running: [[0, 4], [9, null]]}
