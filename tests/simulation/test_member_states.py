@@ -272,26 +272,43 @@ BEGAN_S = time.monotonic()
 """
 
 
-def outcomes_with(folder, workers, rest_after, healed_s=1e9):
+def outcomes_with(folder, workers, rest_after, healed_s=1e9, devices=None):
     source = f"REST_AFTER, HEALED_S = {rest_after}, {healed_s}\n{SICK_WORKERS}"
-    (outcomes, seconds), output = simulate(folder, source, workers)
+    (outcomes, seconds), output = simulate(folder, source, workers, devices)
     return Counter(outcomes), seconds, re.findall(r"WARNING.*lets sick/worker rest for (\d+) s", output)
 
 
 def test_a_failing_member_rests_for_a_growing_time_only_with_the_option(tmp_path):
     counts, _, rests = outcomes_with(tmp_path, ["a", "b", "sick"], 3)
-    assert (counts["failed"], rests) == (6, ["4", "16", "64", "256"])
+    assert (counts["failed"], rests) == (6, ["16", "64", "256"])
     counts, _, rests = outcomes_with(tmp_path, ["a", "b", "sick"], None)
     assert (counts["failed"], rests) == (198, [])
 
 
 def test_a_member_that_has_recovered_gets_its_share_after_its_rest(tmp_path):
     counts, _, rests = outcomes_with(tmp_path, ["a", "sick"], 3, healed_s=10)
-    assert (counts["failed"], rests) == (4, ["4", "16"])
+    assert (counts["failed"], rests) == (4, ["16"])
     assert abs(counts["a"] - 20 - counts["sick"]) <= 1
 
 
+def test_a_rest_outlasts_a_short_absence_of_the_healthy_member_but_not_a_long_one(tmp_path):
+    counts, _, _ = outcomes_with(
+        tmp_path, ["a", "sick"], 3, devices={"a": {"running": [[0, 10.5], [50, None]]}}
+    )
+    assert counts == {"a": 194, "failed": 6}
+    counts, seconds, _ = outcomes_with(tmp_path, ["a", "sick"], 3, devices={"a": {"running": [[0, 10.5]]}})
+    assert (counts, round(seconds - 10.5)) == ({"a": 10, "failed": 190}, 60)
+
+
 def test_no_member_rests_if_all_fail(tmp_path):
-    counts, seconds, _ = outcomes_with(tmp_path, ["sick", "sick2", "sick3"], 3)
-    assert counts == {"failed": 200}
+    counts, seconds, rests = outcomes_with(tmp_path, ["sick", "sick2", "sick3"], 3)
+    assert (counts, rests) == ({"failed": 200}, [])
     assert seconds < 1  # on the virtual clock
+
+
+def test_an_only_member_never_rests_even_just_after_its_return(tmp_path):
+    counts, seconds, rests = outcomes_with(
+        tmp_path, ["sick"], 3, devices={"sick": {"running": [[0, 0.01], [5, None]], "latency_ms": 20}}
+    )
+    assert (counts, rests) == ({"failed": 200}, [])
+    assert seconds < 20  # on the virtual clock

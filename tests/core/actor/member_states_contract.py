@@ -227,6 +227,7 @@ class MemberStatesContract:
                 raise OSError("no space left on device")
 
         monkeypatch.setattr("roleml.core.actor.senders.roster.RESTS_S", (10 * DEADLINE_S,))
+        monkeypatch.setattr("roleml.core.actor.senders.roster.RETURN_S", 0.05)
         healthy = start_worker(actors, "healthy")
         role = boss(actors, "healthy", "sick", rest_after=2)
         held = role.workers.submit("hold", {"n": 0})

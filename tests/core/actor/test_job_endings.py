@@ -102,6 +102,18 @@ def test_jobs_that_have_finished_or_came_after_the_run_give_no_warning(actors, c
     assert complaints(caplog) == []
 
 
+def test_the_jobs_of_a_map_that_was_left_give_no_warning(actors, caplog, monkeypatch):
+    def run(role):
+        with pytest.raises(concurrent.futures.TimeoutError):
+            next(role.workers.map("hold", [{"n": 0}, {"n": 1}], timeout=0))
+
+    monkeypatch.setattr("roleml.core.actor.senders.worker_pool._leave_pool", lambda _: None)  # it is late
+    role, ended = start_search(actors, run)
+    assert ended.get(timeout=DEADLINE_S) is None
+    role.base.stop()
+    assert complaints(caplog) == []
+
+
 def test_a_run_that_returns_because_of_its_stop_gives_no_warning(actors, caplog):
     has_submitted, must_return = threading.Event(), threading.Event()
 

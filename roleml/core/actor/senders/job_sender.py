@@ -24,7 +24,7 @@ from roleml.core.actor.senders.outlet import (
     is_answer,
     is_from_successor,
 )
-from roleml.core.actor.senders.roster import Pool, Roster
+from roleml.core.actor.senders.roster import RESTS_S, Pool, Roster
 from roleml.core.context import RoleInstanceID
 from roleml.core.executions import executions_here
 from roleml.core.role.helpers import check_cancelled
@@ -311,7 +311,8 @@ class JobSender(Sender, Pool):
             self._roster.record_success(attempt.member, self)
         elif rest_s := self._roster.record_failure(attempt.member, self):
             text = f"{self.title} lets {attempt.member} rest for {rest_s:g} s, since its jobs keep failing"
-            self._in_background(partial(self._log, logging.WARNING, text))
+            is_first = rest_s == RESTS_S[0]  # that one also begins if all members are about to fail
+            self._in_background(partial(self._log, logging.INFO if is_first else logging.WARNING, text))
         return True
 
     @staticmethod
@@ -473,7 +474,7 @@ class JobSender(Sender, Pool):
             stall, jobs = self._stall, self._queue.stalled_jobs
             if stall is None or not jobs:
                 return None
-            holds = self._roster.describe_holds()
+            holds = self._roster.describe_holds(self)
         cause = some_of(holds) if holds else self._describe_absence()
         reason = f"{counted(jobs, 'job')} cannot start, since {cause}"
         return {"reason": reason, "for_s": stall.waited_s, "lacks_quorum": not holds}
@@ -508,7 +509,8 @@ class JobSender(Sender, Pool):
 
     def _unfinished_jobs(self) -> list[_Job]:
         with self._lock:
-            return self._queue.jobs()
+            jobs = self._queue.jobs()
+        return [job for job in jobs if not job.future.cancelled()]  # those of a `map` leave a moment later
 
     def _is_broken_off(self) -> bool:
         """Return True if a signal or a crash ends the role, so that its work is not expected to be done."""

@@ -27,6 +27,8 @@ from roleml.shared.executors import shared_pool
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 30.0
 #: The first rests of a member that keeps failing. The last one is repeated.
 RESTS_S = (4.0, 16.0, 64.0, 256.0, 600.0)
+#: The time for a member that was not failing to return, before the failing ones get the jobs.
+RETURN_S = 60.0
 
 
 class Listener(Protocol):
@@ -76,6 +78,13 @@ class _Setbacks:
 
 
 @dataclass(eq=False)
+class _Departure:
+    """The suspension of a member that was not failing. The other members' rests outlast it for a while."""
+
+    member: RoleInstanceID
+
+
+@dataclass(eq=False)
 class _Member:
     """A member that is online, or is lost and may return."""
 
@@ -107,6 +116,8 @@ class Roster:
         self.pools: list[Pool] = []
         self._members: dict[RoleInstanceID, _Member] = {}
         self._losses = 0
+        #: by pool: the latest one, until its member returns or `RETURN_S` has passed
+        self._departures: dict[Pool, _Departure] = {}
         self._is_closed = False
 
     # news from `Members`, in order; these methods do not block
@@ -180,8 +191,8 @@ class Roster:
             return max(state.large_values.values())
         return Standing.READY if setbacks is None else Standing.SUSPECT
 
-    def describe_holds(self) -> list[str]:
-        """Return a clause for each admitted member that gets no job until a value or an answer arrives."""
+    def describe_holds(self, pool: Pool) -> list[str]:
+        """Return a clause for each admitted member that gets no job of a pool for the moment."""
         clauses = []
         for member, state in self._members.items():
             if senders := state.awaited_by or state.large_values:
@@ -189,22 +200,27 @@ class Roster:
                 clauses.append(f"{member} has yet to take the value of {titles}")
             elif state.is_admitted and state.question is not None:
                 clauses.append(f"{member} has yet to confirm that it is online")
+            elif state.is_admitted and self.standing(member, pool) is Standing.RESTING:
+                clauses.append(f"{member} is resting after its failed jobs")
         return clauses
 
     def _admit(self, member: RoleInstanceID) -> None:
         self._members[member].is_admitted = True
+        self._departures = {pool: each for pool, each in self._departures.items() if each.member != member}
         for listener in self.listeners:
             listener.admit(member)
 
     def _suspend(self, member: RoleInstanceID) -> None:
         state = self._members[member]
+        for pool in self.pools:
+            if pool.rest_after is not None and state.is_admitted and not self._keeps_failing(member, pool):
+                departure = self._departures[pool] = _Departure(member)
+                shared_clock().after(RETURN_S, partial(self._forget_departure, pool, departure))
         state.is_admitted = False
         state.awaited_by.clear()
         state.large_values.clear()
         for listener in self.listeners:
             listener.suspend(member)
-        for pool in self.pools:
-            self._end_rests_if_all_fail(pool)
 
     def _rank(self, member: RoleInstanceID) -> None:
         if self._members[member].is_admitted:
@@ -265,9 +281,9 @@ class Roster:
         return pool.rest_after is not None and setbacks is not None and setbacks.failures >= pool.rest_after
 
     def _end_rests_if_all_fail(self, pool: Pool) -> None:
-        """Count from zero again if no admitted member does better, since the jobs may be to blame."""
+        """Count from zero again if no member does better, since the jobs may be to blame."""
         admitted = (member for member, state in self._members.items() if state.is_admitted)
-        if all(self._keeps_failing(member, pool) for member in admitted):
+        if pool not in self._departures and all(self._keeps_failing(member, pool) for member in admitted):
             for member, state in self._members.items():
                 if pool in state.setbacks:
                     state.setbacks[pool] = _Setbacks()
@@ -346,6 +362,12 @@ class Roster:
             state.identity = identity
             state.is_identified = True
             self._admit(member)
+
+    def _forget_departure(self, pool: Pool, departure: _Departure) -> None:
+        with self.lock:
+            if self._departures.get(pool) is departure and not self._is_closed:
+                del self._departures[pool]
+                self._end_rests_if_all_fail(pool)
 
     def _end_rest(self, member: RoleInstanceID, setbacks: _Setbacks) -> None:
         with self.lock:
