@@ -243,6 +243,15 @@ def refused_status(_: Path) -> None:
     control.ready()
 
 
+def stopped_pool(_):
+    class Search(rml.Role):
+        workers = rml.WorkerPool("worker")
+
+    search = Search()
+    Actors().start("lab", {"search": search}).stop()
+    search.workers.submit("score")
+
+
 def no_role(_: Path) -> None:
     RoleStatusManager().ctrl("trainr")
 
@@ -276,6 +285,7 @@ PROVOKED: dict[str, Callable[[Path], Any]] = {
     "RML-R020": lambda _: sums.Sum(5).run({"mask": 3}),
     "RML-R021": lambda _: sums.Sum(3).swap("client1/trainer").run(),
     "RML-R022": lambda folder: predictor_of(folder, {"format": FORMAT, "model": OWN_MODEL}),
+    "RML-R023": stopped_pool,
     "RML-C001": configured("name: my client"),
     "RML-C002": configured("roles: {}"),
     "RML-C003": configured("naem: client1\nname: client1"),

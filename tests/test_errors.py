@@ -47,6 +47,7 @@ RML-R016 TaskCancelledError
 RML-R020 TooFewClientsError
 RML-R021 ForgeryError
 RML-R022 MissingCodeError
+RML-R023 PoolStoppedError
 RML-C001 ConfigError
 RML-C002 MissingKeyError
 RML-C003 UnknownKeyError

@@ -13,16 +13,19 @@ from typing import Any
 from roleml.core.actor.senders.base import Sender
 from roleml.core.actor.senders.outlet import TaskFailure
 from roleml.shared.deadline import Deadline
+from roleml.shared.errors import RoleMLError
 from roleml.shared.executors import waiting
 
 logger = logging.getLogger("roleml.managers.task")
 
 
-class PoolStoppedError(CancelledError, RuntimeError):
+class PoolStoppedError(RoleMLError, CancelledError, RuntimeError):
     """The refusal of a job after the stop of the pool's role.
 
     It has the error type of a standard executor, and that of the jobs which the stop has cancelled.
     """
+
+    code = "RML-R023"
 
 
 class JobFuture(Future[Any]):
