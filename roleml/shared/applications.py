@@ -36,6 +36,7 @@ from roleml.shared.reimporting import (
     mark_outdated,
     note_import,
     outdated_imports,
+    reload_calls,
     watch_imports,
 )
 from roleml.shared.units import some_of
@@ -191,6 +192,7 @@ class _Application:
 
     def _drop_outdated(self) -> str | None:
         """Drop the modules that must be imported again. Return a warning if the program has imported any."""
+        import_order = list(sys.modules)  # Python lists a module after those that it imports
         if files := changed_files(self._modules):
             for file in files:
                 delete_bytecode(file)
@@ -201,11 +203,13 @@ class _Application:
             cause = f"two different imports of {some_of(files, MOST_NAMES)}"
         if not of_program:
             return None
+        calls = "; ".join(reload_calls(import_order))
+        remedy = f"call `{calls}`, and repeat any `from ... import`" if calls else "repeat its imports"
         return (
-            f"because of {cause}, RoleML imports {some_of(of_program, MOST_NAMES)} again, without any values "
-            "that your program has set there. Your program keeps the earlier import: a class or object from "
-            "it runs the old code, even if you pass it to a run, and cannot be pickled. To update it, call "
-            "importlib.reload, and then get the class or create the object again"
+            f"because of {cause}, this run uses a fresh copy of these modules: "
+            f"{some_of(of_program, MOST_NAMES)}. It does not see values that your program has set in them. "
+            "Your program still has the old code, even in a class or object that it passes to a run. "
+            f"To update your program, {remedy}"
         )
 
     def _drop_importers_of_outdated(self) -> tuple[list[str], list[str]]:

@@ -16,7 +16,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from importlib.util import cache_from_source
+from importlib.util import cache_from_source, find_spec
 from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any
@@ -107,6 +107,17 @@ def imported_by_program(modules: Mapping[str, ModuleType]) -> list[str]:
     return names
 
 
+def reload_calls(names: Sequence[str]) -> list[str]:
+    """Return a call for each outdated module among the program's variables, in the order of these names."""
+    variables = list(_namespace(sys.modules.get("__main__")).items())
+    held = {
+        value: variable
+        for variable, value in variables
+        if _is_outdated(value) and not variable.startswith("_")  # a notebook stores its outputs under those
+    }
+    return [f"importlib.reload({held[each]})" for name in names for each in held if each.__name__ == name]
+
+
 def mark_outdated(modules: Iterable[object]) -> None:
     """Record that modules have left Python's table. `importlib.reload` still accepts them."""
     for module in modules:
@@ -137,17 +148,42 @@ class _OutdatedSpec(ModuleSpec):
 
 
 def _reinstate(name: str, module: ModuleType) -> None:
-    """Put an outdated module into Python's table. Its successor there becomes outdated instead."""
+    """Put an outdated module in the place of its successor: in Python's table, and in all modules there."""
     if not any(finder.find_spec(name.partition(".")[0], None) for finder in sys.meta_path):
         return  # the reload will fail, and must not leave the old code to the next run
     package_name, _, attribute = name.rpartition(".")
     package = _namespace(importlib.import_module(package_name)) if package_name else {}
+    _update_submodules(name, module)
     successor = sys.modules.get(name)
     mark_outdated([successor])
     _outdated.discard(module)
     sys.modules[name] = module
-    if package.get(attribute) is successor:
-        package[attribute] = module
+    package.setdefault(attribute, module)
+    if successor is None:
+        return
+    for namespace in map(_namespace, list(sys.modules.values())):
+        namespace.update(
+            {variable: module for variable, value in list(namespace.items()) if value is successor}
+        )
+
+
+def _update_submodules(name: str, package: ModuleType) -> None:
+    """Give an outdated package the current imports of its modules. A reload would keep the outdated ones."""
+    namespace = _namespace(package)
+    for attribute, value in list(namespace.items()):
+        if _is_outdated(value) and value.__name__ == f"{name}.{attribute}":
+            if find_spec(value.__name__):
+                importlib.import_module(value.__name__)
+            else:  # its file is gone
+                del namespace[attribute]
+    for full_name, submodule in list(sys.modules.items()):
+        parent, _, attribute = full_name.rpartition(".")
+        if parent == name and (attribute not in namespace or _is_outdated(namespace[attribute])):
+            namespace[attribute] = submodule
+
+
+def _is_outdated(value: object) -> bool:
+    return type(_namespace(value).get("__spec__")) is _OutdatedSpec
 
 
 class _Reloader(SourceFileLoader):

@@ -130,44 +130,129 @@ def test_one_warning_names_the_edited_file_if_the_program_has_imported_a_replace
     write(folder / "edited_plots.py", "COLOUR = 'green'")
     assert [loaded(folder, "edited.SCALE") for _ in range(2)] == [1.0, 1.0]
     (warning,) = caplog.messages
-    assert f"an edit of {folder / 'edited_plots.py'}, RoleML imports edited, edited_plots again" in warning
+    assert f"an edit of {folder / 'edited_plots.py'}, " in warning
+    assert "a fresh copy of these modules: edited, edited_plots." in warning
 
 
 @pytest.mark.parametrize(
     ("statement", "warnings"), [("pass", 0), ("import edited", 1), ("from edited import Model", 1)]
 )
 def test_a_module_that_a_run_has_imported_gets_a_warning_only_if_the_program_uses_it(
-    folder, caplog, monkeypatch, statement, warnings
+    folder, caplog, program, statement, warnings
 ):
-    monkeypatch.setitem(sys.modules, "__main__", ModuleType("__main__"))
     write(folder / "edited_helper.py", "")
     write(folder / "edited.py", "import edited_helper\n" + MODEL.format(1))
     first = loaded(folder, "edited.Model")()
-    exec(statement, vars(sys.modules["__main__"]))
+    exec(statement, program)
     write(folder / "edited.py", MODEL.format(2))
     assert (loaded(folder, "edited.SCALE"), first.predict(1)) == (2, 1)
     assert len(caplog.messages) == warnings
 
 
-@pytest.mark.parametrize(
-    ("reloaded", "warnings"), [(["helper"], 0), (["helper", "model"], 0), (["model", "helper"], 1)]
-)
-def test_the_importers_of_a_reloaded_module_use_it_in_the_next_run(folder, caplog, reloaded, warnings):
+@pytest.mark.parametrize("reloaded", [["helper"], ["helper", "model"], ["model", "helper"]])
+def test_the_importers_of_a_reloaded_module_use_it_in_the_next_run(folder, caplog, reloaded):
     write(folder / "edited_helper.py", "X = 0")
     write(folder / "edited_model.py", "import edited_helper\ndef get(): return edited_helper.X")
     write(folder / "edited.py", "import edited_model\ndef get(): return edited_model.get()")
     held = {name: importlib.import_module(f"edited_{name}") for name in ("helper", "model")}
     write(folder / "edited_helper.py", "X = 1")
-    earlier = loaded(folder, "edited.get")
+    assert loaded(folder, "edited.get")() == 1
     caplog.clear()
     write(folder / "edited_helper.py", "X = 2")
     for name in reloaded:
         importlib.reload(held[name])
     get = loaded(folder, "edited.get")
-    assert (get(), earlier()) == (2, 1)
+    assert get() == 2
     held["helper"].X = 3
     assert (loaded(folder, "edited.get"), get()) == (get, 3)
-    assert len(caplog.messages) == warnings
+    assert not caplog.messages
+
+
+def test_a_module_is_imported_again_if_another_application_has_replaced_its_helper(folder):
+    write(folder / "edited_helper.py", "X = 0")
+    write(folder / "app/edited.py", "import edited_helper as helper")
+    with importing_from([folder / "app", folder]):
+        importlib.import_module("edited")
+    write(folder / "edited_helper.py", "X = 1")
+    assert loaded(folder, "edited_helper.X") == 1
+    with importing_from([folder / "app", folder]):
+        assert load_definition("edited.helper").X == 1
+
+
+@pytest.fixture
+def program(monkeypatch):
+    """The variables of a notebook."""
+    monkeypatch.setitem(sys.modules, "__main__", ModuleType("__main__"))
+    variables = vars(sys.modules["__main__"])
+    variables["importlib"] = importlib
+    return variables
+
+
+@pytest.mark.parametrize("reloads", ["edited.net, edited", "edited", "edited.helper, edited.net, edited"])
+@pytest.mark.parametrize(
+    "statement",
+    ["from . import helper", "import edited.helper\nhelper = edited.helper"],
+    ids=["from", "import"],
+)
+def test_after_reloads_the_program_and_later_runs_share_a_package(
+    folder, caplog, program, statement, reloads
+):
+    write(folder / "edited/__init__.py", "from .net import Model")
+    write(folder / "edited/helper.py", "import edited\nH = 1")
+    write(folder / "edited/net.py", f"{statement}\n{MODEL.format(1)}")
+    exec("import edited", program)
+    package = program["edited"]
+    for scale in (2, 3):
+        write(folder / "edited/net.py", f"{statement}\n{MODEL.format(scale)}")
+        assert loaded(folder, "edited.Model")().predict(1) == scale
+        caplog.clear()
+        for name in reloads.split(", "):
+            exec(f"importlib.reload({name})", program)
+        package.helper.H = 99
+        assert loaded(folder, "edited.Model") is package.Model
+        assert loaded(folder, "edited.net.helper").H == 99
+        assert pickle.loads(pickle.dumps(package.Model())).predict(1) == scale
+        assert not caplog.messages
+
+
+def test_a_reloaded_package_has_the_current_import_of_each_of_its_modules(folder):
+    write(folder / "edited/__init__.py", "")
+    for name in ("unused", "deleted", "added"):
+        write(folder / f"edited/{name}.py", "X = 0")
+    package = __import__("edited", fromlist=["unused", "deleted"])
+    write(folder / "edited/unused.py", "X = 1")
+    (folder / "edited/deleted.py").unlink()
+    loaded(folder, "edited.added.X")
+    importlib.reload(package)
+    assert (package.unused.X, package.added.X, hasattr(package, "deleted")) == (1, 0, False)
+
+
+@pytest.mark.parametrize("first_line", ["", "import edited\n"], ids=["chain", "cycle"])
+def test_the_calls_in_the_warning_let_the_program_and_later_runs_share_all_modules(
+    folder, caplog, program, first_line
+):
+    write(folder / "edited_settings.py", first_line + "X = 0")
+    write(folder / "edited_helper.py", "import edited_settings\ndef get(): return edited_settings.X")
+    write(folder / "edited.py", "import edited_helper\ndef get(): return edited_helper.get()")
+    exec("import edited, edited_settings as settings; _ = edited", program)
+    write(folder / "edited_settings.py", first_line + "X = 1")
+    assert loaded(folder, "edited.get")() == 1
+    calls = "importlib.reload(settings); importlib.reload(edited)"
+    assert f"call `{calls}`" in caplog.text
+    exec(calls, program)
+    program["settings"].X = 99
+    get = loaded(folder, "edited.get")
+    assert (get, get(), len(caplog.messages)) == (program["edited"].get, 99, 1)
+
+
+def test_a_program_that_holds_no_module_is_told_to_repeat_its_imports(folder, caplog, program):
+    write(folder / "edited.py", MODEL.format(1))
+    exec("from edited import Model", program)
+    write(folder / "edited.py", MODEL.format(2))
+    model = loaded(folder, "edited.Model")
+    assert caplog.messages[0].endswith("To update your program, repeat its imports")
+    exec("from edited import Model", program)
+    assert program["Model"] is model
 
 
 def test_a_reloaded_package_does_not_bring_its_outdated_modules_into_a_run(folder):
@@ -269,7 +354,7 @@ def test_a_reload_that_fails_during_a_run_does_not_count_either(folder):
     assert importlib.reload(held).X == 2
 
 
-def test_the_warning_says_that_a_held_class_needs_a_reload_for_the_edit_and_for_pickle(folder, caplog):
+def test_a_held_class_needs_a_reload_for_the_edit_and_for_pickle(folder, caplog):
     write(folder / "edited.py", MODEL.format(1))
     held = importlib.import_module("edited")
     write(folder / "edited.py", MODEL.format(2))
@@ -277,7 +362,7 @@ def test_the_warning_says_that_a_held_class_needs_a_reload_for_the_edit_and_for_
         assert held.Model().predict(1) == 1
     with pytest.raises(pickle.PicklingError):
         pickle.dumps(held.Model())
-    assert "runs the old code, even if you pass it to a run, and cannot be pickled" in caplog.text
+    assert "the old code, even in a class or object that it passes to a run" in caplog.text
     importlib.reload(held)
     assert pickle.loads(pickle.dumps(held.Model())).predict(1) == 2
 
