@@ -28,7 +28,9 @@ def awaited_tasks(reports: Mapping[str, Mapping[str, Any]]) -> Counter[str]:
 
 def describe_unawaited(target: str, number: int) -> str:
     """Return the note about messages to ``actor/role`` that are stored, but do not count as waiting tasks."""
+    actor = target.partition("/")[0]
     return (
-        f"no running actor waits for {counted(number, 'message')} to {target}, such as cancelled tasks, "
-        "chunks, or tasks whose caller has ended"
+        f"{target} has {counted(number, 'stored message')} that no running actor waits for; any task that "
+        f"was not cancelled will still run when the role returns. To drop all tasks for {actor}, stop it and "
+        f"run: roleml broker forget --force {actor}"
     )

@@ -169,7 +169,7 @@ def test_fault_7_tasks_without_a_consumer(doctor: Doctor, managed: Node, managed
         assert "actor gone is not connected, but 1 of its event exchanges remain" in text_of(
             found, "leftovers"
         )
-        assert "no running actor waits for 1 message to gone/trainer" in text_of(found, "consumers")
+        assert "gone/trainer has 1 stored message that no running actor" in text_of(found, "consumers")
         assert "1 tasks of actor gone are dead-lettered" in text_of(found, "tasks")
     assert main(["doctor", "--broker", managed.url(vhost=managed_vhost), "--strict"]) == 1
 

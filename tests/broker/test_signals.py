@@ -109,7 +109,7 @@ def test_a_cancelled_task_is_no_backlog_even_after_its_caller_has_left(
     send(app.stop_worker(), 1).cancel()
     app.wait_for_messages(2)
     app.boss.stop()
-    note = "no running actor waits for 2 messages to pod/worker"
+    note = "pod/worker has 2 stored messages that no running actor waits for"
     code, text = command("status", "--strict", *app.as_administrator())
     assert code == 0
     assert text.startswith(f"0 of 0 actors online {note}")
@@ -120,6 +120,25 @@ def test_a_cancelled_task_is_no_backlog_even_after_its_caller_has_left(
     app.actors.start("pod")  # it returns without the role
     code, text = command("status", "--strict", *app.as_administrator())
     assert code == 0, text
+
+
+@pytest.mark.parametrize(("follows_advice", "done"), [(False, [1, 2]), (True, [2])])
+def test_a_task_whose_caller_has_left_still_runs_unless_the_advice_of_the_note_is_followed(
+    app: Application, command: Command, follows_advice: bool, done: list[int]
+) -> None:
+    send(app.stop_worker(), 1)
+    app.wait_for_messages(1)
+    app.boss.stop()
+    _, text = command("status", *app.as_administrator())
+    advice = text.partition("stop it and run: roleml ")[2].split()
+    assert advice == ["broker", "forget", "--force", "pod"]
+    if follows_advice:
+        wait_until(lambda: command(*advice, *app.as_administrator())[0] == 0, 60)  # connections linger
+    worker, probe = Worker(), Probe()
+    app.actors.start("pod", {"worker": worker})
+    app.actors.start("successor", {"probe": probe})
+    send(probe, 2).result(60)
+    wait_until(lambda: sorted(worker.done) == done, 60)
 
 
 def test_only_tasks_that_will_run_are_counted_and_counting_does_not_disturb_them(
@@ -209,7 +228,7 @@ def test_an_observer_with_its_own_user_counts_the_tasks_that_callers_await(
     app.wait_for_messages(4)
     code, text = command("status", "--strict", *app.as_observer())
     assert code == 0, text
-    assert "no running actor waits for 4 messages to pod/worker" in text
+    assert "pod/worker has 4 stored messages that no running actor waits for" in text
 
 
 @pytest.mark.extra

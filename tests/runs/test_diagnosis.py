@@ -109,10 +109,12 @@ def test_a_backlog_without_a_consumer_has_the_remedy_for_its_cause(pages: Any, r
 
 def test_messages_that_no_caller_awaits_are_only_mentioned() -> None:
     note, warning = found("consumers", survey_with_caller(awaited=1), queues=[WAITING])
-    assert note.startswith("ok: no running actor waits for 1 message to a/trainer")
+    assert note.startswith("ok: a/trainer has 1 stored message that no running actor waits for")
+    assert "will still run when the role returns" in note
+    assert "run: roleml broker forget --force a " in note
     assert warning.startswith("warning: a/trainer has a backlog of 1 task,")
     (note,) = found("consumers", queues=[WAITING])
-    assert note.startswith("ok: no running actor waits for 2 messages to a/trainer")
+    assert note.startswith("ok: a/trainer has 2 stored messages that no running actor waits for")
 
 
 def test_all_messages_are_a_backlog_if_the_callers_could_not_be_asked() -> None:
