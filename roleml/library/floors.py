@@ -27,6 +27,12 @@ SUBMITTED = "ROLEML_SUBMITTED"
 OWNER_WARNING = "warning, not sent: "
 #: The names of the columns that this process has read. Unlike cells, they may leave a site in errors.
 headings: set[str] = set()
+#: the advice that gives a split more rows. No share does that for the split "all".
+_MORE_ROWS = {
+    "train": ", or a smaller share for 'test'",
+    "validation": ", or a larger share for 'validation'",
+    "test": ", or a larger share for 'test'",
+}
 
 
 @dataclass(frozen=True)
@@ -74,12 +80,12 @@ class Floors:
             if file.is_relative_to(each["path"]) or found.is_relative_to(os.path.realpath(each["path"]))
         ]
 
-    def require_rows(self, rows: int) -> None:
-        """Raise ValueError if there are too few rows. The error does not tell their number."""
+    def require_rows(self, rows: int, split: str = "train") -> None:
+        """Raise ValueError if a split has too few rows. The error does not tell their number."""
         if rows < self.least_rows:
             raise ValueError(
                 f"its rule 'min_count' needs {self.least_rows} rows of each class, and in all; "
-                "choose another 'target', or a smaller share for 'test'"
+                f"choose another 'target'{_MORE_ROWS.get(split, '')}"
             )
 
     def require_disjoint_windows(self, windows: int) -> None:

@@ -32,7 +32,7 @@ def paired_terms(metric: str, new: Array, in_use: Array, groups: Array | None) -
     Raises:
         ValueError: a value is not finite, or the site's rule `min_count` needs more samples.
     """
-    floors().require_rows(len(new))
+    floors().require_rows(len(new), "test")
     if not (len(new) and np.isfinite(new).all() and np.isfinite(in_use).all()):
         raise ValueError("the comparison with the model in use needs samples, and finite outputs for them")
     units = np.arange(len(new)) if groups is None else _number_units(groups)

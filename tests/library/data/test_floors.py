@@ -17,6 +17,7 @@ from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.common.rare_values import number_replacements
 from roleml.library.data.common.reader_tools import Piece
 from roleml.library.data.data import read
+from roleml.library.data.splits.site_rules import apply_min_count
 from roleml.library.data.tables.permitted_columns import permitted_grid
 
 WHOLE = {"test": 0, "validation": 0}
@@ -88,6 +89,30 @@ def test_a_held_out_split_that_trains_has_no_small_batch(impose: Impose, split: 
     assert sizes() == [5, 5, rows - 10]
     impose(least_rows=5, training_splits=[split])
     assert sizes() == ([5, 5, 5] if rows == 15 else [5, rows - 5])
+
+
+@pytest.mark.parametrize(
+    ("split", "key", "share", "advice"),
+    [
+        ("train", "test", 0.97, "smaller"),
+        ("test", "test", 0.02, "larger"),
+        ("validation", "validation", 0.02, "larger"),
+    ],
+)
+def test_the_advice_for_too_few_rows_enlarges_the_split_that_trains(
+    impose: Impose, split: str, key: str, share: float, advice: str
+) -> None:
+    impose(least_rows=5, training_splits=[split])
+    file = patients(flu=50, cold=50)
+    with pytest.raises(ValueError, match=f"a {advice} share for '{key}'"):
+        read(file, **{**WHOLE, key: share}).arrays(split)
+    assert read(file, **{**WHOLE, key: 0.5}).size(split) == 50
+
+
+def test_no_share_is_advised_if_all_rows_are_too_few(impose: Impose) -> None:
+    impose(least_rows=5)
+    with pytest.raises(ValueError, match=r"choose another 'target'$"):
+        apply_min_count(np.arange(4), "all", None, [])
 
 
 @pytest.mark.parametrize("split", ["validation", "test"])

@@ -63,7 +63,7 @@ def test_min_count_hides_the_difference_in_a_small_group():
     (term,) = paired_terms("mae", new, in_use, groups).values()
     assert term[1] == 2
     assert term == pytest.approx(paired_terms("mae", moved, in_use, groups)["paired.mae"])
-    with pytest.raises(ValueError, match="min_count"):
+    with pytest.raises(ValueError, match=r"min_count.* a larger share for 'test'"):
         paired_terms("mae", new[:4], in_use[:4], None)
 
 

@@ -68,7 +68,7 @@ def apply_min_count(indices: Array, part: str, labels: Array | None, counted: Se
             record_rare_rows()
         indices = kept
     if part == "all" or site.trains_on(part):
-        site.require_rows(len(indices))
+        site.require_rows(len(indices), part)
     elif 0 < len(indices) < site.least_rows:
         warn_once(logger, f"its rule 'min_count' leaves out the split {part!r}, which has too few rows")
         return indices[:0]
