@@ -39,12 +39,13 @@ class Worker(rml.Role, rml.Runnable):
             version, theta, is_final = self.policy
             if is_final:
                 return
-            gradient, reward = self.play(env, theta)
-            episode = {"version": version, "reward": reward}
+            task = self.call_task("buffer", "put", {"version": version}, self.play(env, theta))
             with contextlib.suppress(rml.TaskResultTimeoutError):  # the centre is away, perhaps for good
-                self.call_task("buffer", "put", episode, {"gradient": gradient}).result(timeout=5)
+                if error := task.exception(timeout=5):
+                    self.logger.warning("an episode is lost: %s", error)
+            task.cancel()  # a timeout leaves the task running
 
-    def play(self, env: Any, theta: np.ndarray) -> tuple[np.ndarray, float]:
+    def play(self, env: Any, theta: np.ndarray) -> dict[str, Any]:
         """Return the gradient of the actions' log-probability, and the return of one episode."""
         state, _ = env.reset()
         gradient, total, is_over = np.zeros_like(theta), 0.0, False
@@ -56,7 +57,7 @@ class Worker(rml.Role, rml.Runnable):
             total += reward
             is_over = has_fallen or has_timed_out
         time.sleep(total * self.step_s)  # each step has the reward 1
-        return gradient, total
+        return {"gradient": gradient, "reward": total}
 
 
 class Buffer(rml.Role):

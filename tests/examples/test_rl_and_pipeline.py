@@ -26,6 +26,25 @@ PROMPT, COUNT = "The history of the city began when", 12
 MODEL = "distilbert/distilgpt2"
 RL = str(EXAMPLES_FOLDER / "rl" / "config.yaml")
 SEEDS = [3, pytest.param(100, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
+STUCK_CENTRE = """
+import time
+
+import reinforce
+import roleml.essentials as rml
+
+
+class Buffer(reinforce.Buffer):
+    @rml.Task(expand=True, self_contained=True)
+    def put(self, worker, **episode):
+        time.sleep(20)
+
+
+class Learner(reinforce.Learner):
+    def run(self):
+        for is_final in (False, True):
+            self.policy.publish({"version": 0, "is_final": is_final}, {"theta": self.state[0]})
+            time.sleep(30)
+"""
 
 
 @pytest.mark.parametrize(("folder", "most"), [("rl", 100), ("pipeline", 110)])
@@ -57,15 +76,16 @@ def run_as_processes(folder, config, broker_url, cue, choose_victim):
             victim = choose_victim(batch.line_with(cue))
             os.kill(observer.reports_of([victim], DEADLINE_S)[victim]["pid"], signal.SIGKILL)
             assert batch.end() == 0, batch.text
+            assert "no progress" not in batch.text
             return batch.text
     finally:
         actors.stop()
 
 
 def sweep_with_crashes(folder, config, devices, seeds):
-    """Run a sweep in which each actor crashes at random times, and return the folders of its runs."""
+    """Run a sweep with slow links and random crashes of each actor, and return the folders of its runs."""
     content = yaml.safe_load((folder / config).read_text(encoding="utf-8"))
-    content["experiment"] |= {"devices": {".*": devices}, "clock": "virtual"}
+    content["experiment"] |= {"devices": {".*": {**devices, "latency_ms": [50, 300]}}, "clock": "virtual"}
     content["experiment"]["actor"] = {"checkpoint": "$run/checkpoints", "src": str((folder / config).parent)}
     (folder / "crashes.json").write_text(json.dumps(content), encoding="utf-8")
     command = ("roleml", "sweep", "crashes.json", "--seeds", str(seeds), "--strict", "-o", "sweep")
@@ -123,6 +143,20 @@ def test_the_learner_reaches_its_goal_although_each_actor_crashes(tmp_path, seed
         assert curves.pop("mean_return")[-1][1] >= 475
         assert min(lag for curve in curves.values() for _, lag in curve) == 0
     assert crashed_actors(runs) == {"center", "fast1", "fast2", "slow", "killed"}
+
+
+@pytest.mark.parametrize("first_crash_s", [1, 6], ids=["awaited", "timed out"])
+def test_a_worker_plays_on_if_three_crashes_interrupt_one_episode(tmp_path, first_crash_s):
+    shutil.copy(EXAMPLES_FOLDER / "rl" / "reinforce.py", tmp_path)
+    (tmp_path / "stuck.py").write_text(STUCK_CENTRE, encoding="utf-8")
+    content = yaml.safe_load((EXAMPLES_FOLDER / "rl" / "config.yaml").read_text(encoding="utf-8"))
+    content["profiles"][0]["roles"] = {"buffer": "stuck.Buffer", "learner": "stuck.Learner"}
+    crashes_s = [first_crash_s + n for n in range(3)]
+    starts_s = [0, *(time_s + 0.5 for time_s in crashes_s)]
+    running = list(zip(starts_s, [*crashes_s, None], strict=True))
+    content["experiment"]["devices"] = {"center": {"running": running}}
+    (tmp_path / "stuck.json").write_text(json.dumps(content), encoding="utf-8")
+    assert "an episode is lost: center/buffer.put was dead-lettered" in simulate(tmp_path, "stuck.json")
 
 
 def test_the_learner_drops_episodes_of_old_versions_and_of_versions_that_it_has_lost():
@@ -305,8 +339,7 @@ def test_the_reader_gets_each_token_once_although_each_actor_crashes(tmp_path, s
     save_tiny_model(tmp_path / "tiny")
     copy_pipeline(tmp_path, MODEL, str(tmp_path / "tiny"))
     expected = text_of_whole_model(tmp_path / "tiny", COUNT)
-    devices = {"mean_running_s": 4, "mean_crashed_s": 1, "latency_ms": [1, 100]}
-    runs = sweep_with_crashes(tmp_path, "config.yaml", devices, seeds)
+    runs = sweep_with_crashes(tmp_path, "config.yaml", {"mean_running_s": 4, "mean_crashed_s": 1}, seeds)
     for run in runs:
         output = (run / "run.log").read_text(encoding="utf-8")
         assert (final_text(output), shown_tokens(output)[1]) == (expected, expected.split()[-COUNT:]), run
