@@ -45,7 +45,8 @@ class MissedEvents:
 
     def tolerates_missing_channels(self, name: str) -> bool:
         """Return True if a role subscribes without knowing whether its sources have the event."""
-        return getattr(self._roles.get(name), "_tolerates_missing_channels", False)
+        role = self._roles.get(name)
+        return role is not None and role.tolerates_missing_channels
 
     def needs_first_events(self, inlet: Inlet) -> bool:
         """Return True if the source of a channel has to wait for this actor before its first event."""

@@ -111,6 +111,19 @@ def test_a_failed_subscription_does_not_stop_the_start_or_other_subscriptions(
     assert "cannot subscribe to news of E/silent" in caplog.text
 
 
+def test_a_role_may_declare_that_its_sources_need_not_have_the_event(
+    actors: Actors, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Tolerant(Reader):
+        tolerates_missing_channels = True
+
+    reader = Tolerant()
+    actors.start("E", {"emitter": Emitter(), "silent": Probe()})
+    actors.start("A", {"reader": reader}, relationships={"emitter": ["E/silent", "E/emitter"]})
+    assert subscribed(reader) == {at("E/emitter")}
+    assert "cannot subscribe" not in caplog.text
+
+
 def test_without_members_the_local_role_of_that_name_is_meant(actors: Actors) -> None:
     emitter, reader = Emitter(), Reader()
     actors.start("A", {"emitter": emitter, "reader": reader})
