@@ -6,7 +6,6 @@ import argparse
 import re
 import socket
 import sys
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -136,17 +135,7 @@ def run_launch(launch: Launch, *, exit_when_done: bool = False, ready_file: Path
     run_until_end = until_done if exit_when_done else until_stopped
 
     def serve(actor: BaseActor, signals: StopSignals) -> None:
-        with _watching_progress(actor, launch.config.get("checkpoint")):
-            run_until_end(actor, signals, ready_file)
+        run_until_end(actor, signals, ready_file)
 
     with importing_from([launch.source]), profiled(launch.name, launch.profiling):
         return run_gracefully(lambda: prepare(launch), serve, stop_timeout_s=launch.stop_timeout_s)
-
-
-def _watching_progress(actor: BaseActor, checkpoint: str | None) -> AbstractContextManager[None]:
-    """Return a context that warns of each `run()` that the actor's checkpoints cannot continue."""
-    if checkpoint is None:
-        return nullcontext()
-    from roleml.runs.saved_progress import ProgressWatch  # imports roles of the library
-
-    return ProgressWatch(actor, Path(actor.ctx.workdir, checkpoint)).watching()

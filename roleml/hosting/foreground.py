@@ -98,12 +98,16 @@ def run_gracefully(
     serve: Callable[[BaseActor, StopSignals], object] | None = None,
     signals: StopSignals | None = None,
     stop_timeout_s: float = STOP_TIMEOUT_S,
+    *,
+    watches_progress: bool = True,
 ) -> int | None:
     """Make an actor, run it, and always stop it, even after Ctrl-C or SIGTERM.
 
     `serve(actor, signals)` starts the actor, and returns when it should stop. By default, it waits until the
     actor was stopped. Return the exit code of the role or signal that ended the actor, or None. Errors from
     making and running the actor are raised, and OSError if it could not write an element at its end.
+
+    With `watches_progress`, a warning names each `run()` that the actor's checkpoints cannot continue.
     """
     from roleml.core.actor.actor import require_written, save_remaining_elements, unwritten
 
@@ -112,7 +116,8 @@ def run_gracefully(
         code = 0
         try:
             actor = prepare()
-            (serve or until_stopped)(actor, signals)
+            with _watching_progress(actor) if watches_progress else contextlib.nullcontext():
+                (serve or until_stopped)(actor, signals)
         except Interruption as interruption:
             name = signal.Signals(interruption.signal_number).name
             if actor is None or actor.exit_code is None:  # otherwise, a role has ended its own actor
@@ -130,6 +135,17 @@ def run_gracefully(
         require_written(() if actor is None else unwritten(actor))
         chosen = None if actor is None else actor.exit_code
         return signals.exit_code if chosen is None else chosen
+
+
+def _watching_progress(actor: BaseActor) -> contextlib.AbstractContextManager[None]:
+    from roleml.core.actor.actor import checkpoints_of
+
+    checkpoints = checkpoints_of(actor)
+    if checkpoints.path is None:
+        return contextlib.nullcontext()
+    from roleml.runs.saved_progress import ProgressWatch  # imports roles of the library
+
+    return ProgressWatch(actor, checkpoints.path.parent, resumes=checkpoints.resumes).watching()
 
 
 def prepare(launch: Launch) -> BaseActor:

@@ -41,6 +41,8 @@ class Launch:
     profiling: Profiling | None = None
     stop_timeout_s: float = STOP_TIMEOUT_S
     """The time that its handlers have to finish when it is stopped."""
+    watches_progress: bool = True
+    """False if the parent itself warns of roles that checkpoints cannot continue."""
 
     @property
     def name(self) -> str:

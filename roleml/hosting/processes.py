@@ -351,6 +351,7 @@ def serve(launch: Launch, control: Connection, output: Connection) -> None:
                 lambda actor, signals: obey(actor, control, told_to_start, signals),
                 StopSignals(numbers=(signal.SIGTERM,)),
                 launch.stop_timeout_s,
+                watches_progress=launch.watches_progress,
             )
     except Exception as error:  # noqa: BLE001  # the process ends here; a traceback is in the log
         print("\n".join([f"error: {describe(error)}", *notes(error)]), file=sys.stderr)

@@ -61,13 +61,17 @@ def running_apart(
     """Do the same as `running`, but run each actor except `here` in its own process.
 
     The actor `here` starts last, and is the only one that is yielded. The output of the other processes
-    appears in this one. `report` is called with a line for each process that ends.
+    appears in this one. `report` is called with a line for each process that ends. The caller warns of roles
+    that checkpoints cannot continue.
 
     Raises:
         CommandError: the broker is the embedded one, which does not connect processes.
         EndedTooEarlyError: one of the actors could not start.
     """
-    launches = [Launch(config, broker=broker, stop_timeout_s=stop_timeout_s) for config in configs]
+    launches = [
+        Launch(config, broker=broker, stop_timeout_s=stop_timeout_s, watches_progress=False)
+        for config in configs
+    ]
     refuse_unreachable(launches)
     others = [launch for launch in launches if launch.name != here]
     console = Console([launch.name for launch in others])

@@ -26,7 +26,9 @@ from roleml.shared.interfaces import Runnable
 
 logger = logging.getLogger("roleml.actor")
 
-HOW_TO_SAVE = "give it state_dict and load_state_dict, and call save_checkpoint() after each round"
+HOW_TO_SAVE = (
+    "make sure that it has state_dict and load_state_dict, and calls save_checkpoint() after each round"
+)
 
 #: Their `run()` only begins the work of others.
 _STARTERS = (Conductor, ClientInitiator, ServerInitiator)
@@ -153,11 +155,12 @@ class ProgressWatch:
     """A check of one actor, which warns once of each `run()` whose progress is not in the checkpoint.
 
     A role without `state_dict` is named at the start. Any other role may still save, so it is named when its
-    `run()` returns, or when the next process starts.
+    `run()` returns, or when the next process resumes.
     """
 
-    def __init__(self, actor: BaseActor, folder: Path) -> None:
+    def __init__(self, actor: BaseActor, folder: Path, *, resumes: bool) -> None:
         self._actor = actor
+        self._resumes = resumes
         self._folder = folder
         self._begun = folder / f"{actor.profile.name}{_BEGUN}"
         self._named: set[str] = set()
@@ -179,7 +182,7 @@ class ProgressWatch:
         roles = self._actor.roles
         unsaved = self._find_unsaved(roles)
         may_save = [name for name in unsaved if isinstance(roles[name], Stateful)]
-        is_restart = self._begun.exists()
+        is_restart = self._resumes and self._begun.exists()
         self._warn([name for name in unsaved if is_restart or name not in may_save])
         if may_save:
             self._folder.mkdir(parents=True, exist_ok=True)
@@ -210,12 +213,16 @@ class ProgressWatch:
     def _warn(self, names: Iterable[str]) -> None:
         for name in sorted(set(names) - self._named):
             self._named.add(name)
+            if isinstance(self._actor.roles.get(name), Stateful):
+                advice = "It has not saved its state so far; it should call save_checkpoint() in each round"
+            else:
+                advice = f"To continue it, {HOW_TO_SAVE}"
             with self._actor.ctx.activate():
                 logger.warning(
-                    "the checkpoints have no progress of %s, so its run() starts from scratch on resume. To "
-                    "continue it, %s. If it has nothing to save, set needs_no_checkpoint = True in its class",
+                    "the checkpoints have no progress of %s, so its run() starts from scratch on resume. %s. "
+                    "If it has nothing to save, set needs_no_checkpoint = True in its class",
                     name,
-                    HOW_TO_SAVE,
+                    advice,
                 )
 
 

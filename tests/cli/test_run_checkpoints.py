@@ -1,4 +1,4 @@
-"""`roleml run --checkpoint` names each `run()` that a resume cannot continue."""
+"""An actor's process with `--checkpoint` names each `run()` that a resume cannot continue."""
 
 from __future__ import annotations
 
@@ -46,6 +46,12 @@ class Saving(NeverSaving):
         self.save_checkpoint()
 
 
+class SavingLate(NeverSaving):
+    def after_step(self):
+        if self.step > 7:
+            self.save_checkpoint()
+
+
 class Endless(NeverSaving):
     def __init__(self):
         super().__init__()
@@ -79,6 +85,14 @@ class Empty(Stateless):
     def load_state_dict(self, state_dict):
         pass
 """
+SCRIPT = """
+from roleml.core.builders.actor import ActorBuilder
+from roleml.scripts.runner.single import run_actor_gracefully
+
+builder = ActorBuilder()
+builder.load_config({"name": "center", "roles": {"learner": "steps.Stateless"}, "checkpoint": "saved"})
+run_actor_gracefully(builder.build())
+"""
 RESUME = ("--checkpoint", "saved", "--resume")
 RUN = ("roleml", "run", "actor.json", *RESUME)
 
@@ -103,7 +117,7 @@ def crash_and_resume(folder):
     return first, second
 
 
-@pytest.mark.parametrize(
+CRASHES = pytest.mark.parametrize(
     ("cls", "in_first", "in_second", "step"),
     [
         ("Stateless", ["learner"], ["learner"], 0),
@@ -113,6 +127,9 @@ def crash_and_resume(folder):
         ("Empty", [], [], 0),
     ],
 )
+
+
+@CRASHES
 def test_a_run_that_begins_again_after_a_crash_is_named_before_it_begins(
     tmp_path, cls, in_first, in_second, step
 ):
@@ -120,6 +137,40 @@ def test_a_run_that_begins_again_after_a_crash_is_named_before_it_begins(
     first, second = crash_and_resume(tmp_path)
     assert (named_in(first), named_in(second)) == (in_first, in_second)
     assert named_in(second[: second.index(f"begins at {step}")]) == in_second
+
+
+@CRASHES
+def test_a_batch_names_the_same_runs_when_it_restarts_their_actor(tmp_path, cls, in_first, in_second, step):
+    write(tmp_path, learner=cls)
+    (tmp_path / "crash").touch()
+    options = ("--checkpoint", "saved", "--restart", "on-failure", "--exit-when-done")
+    code, output = run_program(tmp_path, "roleml", "batch", "actor.json", *options)
+    assert code == 0, output
+    first, second = output.split("restarting it")
+    assert (named_in(first), named_in(second)) == (in_first, in_second)
+    assert named_in(second[: second.index(f"begins at {step}")]) == in_second
+
+
+def test_a_script_that_builds_its_actor_names_the_run(tmp_path):
+    write(tmp_path, learner="Stateless")
+    (tmp_path / "script.py").write_text(SCRIPT, encoding="utf-8")
+    with Program(tmp_path, "script") as program:
+        program.line_with("begins at")
+        program.interrupt()
+        program.end()
+    assert named_in(program.text) == ["learner"]
+
+
+@pytest.mark.parametrize(("options", "named"), [([], []), (["--resume"], ["learner"])])
+def test_a_role_that_was_killed_before_its_first_save_is_named_only_on_a_resume(tmp_path, options, named):
+    write(tmp_path, learner="SavingLate")
+    (tmp_path / "crash").touch()
+    command = ("roleml", "run", "actor.json", "--checkpoint", "saved", "--exit-when-done")
+    assert run_program(tmp_path, *command)[0] == 9
+    code, output = run_program(tmp_path, *command, *options)
+    assert (code, named_in(output)) == (0, named)
+    assert output.count("has not saved its state so far") == len(named)
+    assert "state_dict" not in output
 
 
 def test_a_role_that_saves_leaves_only_its_checkpoint(tmp_path):

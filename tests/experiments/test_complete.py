@@ -410,6 +410,19 @@ def test_checkpoints_that_nobody_saves_are_a_warning(app: Application) -> None:
     assert "no role has saved a checkpoint" in warning
 
 
+@pytest.mark.slow
+def test_a_resume_in_processes_names_a_run_without_progress_once(
+    app: Application, double_url: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    app.write("Looping", "SavingClient")
+    simulate(*RESUME)
+    capfd.readouterr()
+    assert simulate(*RESUME, "--processes", "--broker", double_url) == (0, "complete")
+    (warning,) = json.loads(Path("out/outcome.json").read_text())["warnings"]
+    assert "the checkpoints have no state of server" in warning
+    assert "starts from scratch on resume" not in "".join(capfd.readouterr())  # the sentence of `roleml run`
+
+
 def test_a_batch_without_saved_progress_begins_a_new_run(app: Application) -> None:
     config = {"name": "a", "checkpoint": "saved", "resume": True, "roles": {"server": app.role("Looping")}}
     with batch.begin([Launch(config)], Path("out")) as first:

@@ -91,6 +91,7 @@ class Checkpoints:
                 "'resume' needs a folder of checkpoints; set 'checkpoint', or --checkpoint FOLDER"
             )
         self.path = None if folder is None else Path(folder) / f"{actor}{SUFFIX}"
+        self.resumes = resume
         self._actor = actor
         self._roles = roles
         self._elements = elements
