@@ -91,6 +91,7 @@ class Loop:
         self.before_jump: Callable[[], bool] = lambda: False
         self._ready: list[tuple[float, int, Watcher]] = []
         self._timers: list[tuple[float, int, Watcher]] = []
+        self._latest_timer: Watcher | None = None
         self._numbers = itertools.count()
         self._most_timers = 1000
         self._jumped_at_turn = 0
@@ -104,9 +105,19 @@ class Loop:
         elif after_s < NEVER_S:
             due_s = max(now_s + after_s, math.nextafter(now_s, math.inf))
             heapq.heappush(self._timers, (due_s, number, watcher))
+            self._latest_timer = watcher
             if len(self._timers) > self._most_timers:
                 self._timers = sorted(each for each in self._timers if each[1] == each[2].number)
                 self._most_timers = 2 * len(self._timers) + 1000
+
+    def take_latest_timer(self) -> Watcher | None:
+        """Return the last timer that was started since the previous call. That is a wait's timeout."""
+        timer, self._latest_timer = self._latest_timer, None
+        return timer
+
+    def expire(self, timer: Watcher) -> None:
+        """Call a timer at this moment, instead of after its time."""
+        self._ready.append((self.now_s[0], timer.number, timer))
 
     def longest_timer_s(self) -> float:
         """Return the whole length of the longest timer that is under way, or 0."""

@@ -6,7 +6,8 @@ import queue
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from functools import cache, partial
 from pathlib import Path
 
 import numpy as np
@@ -17,6 +18,7 @@ CENTER = rml.RoleInstanceID("center", "center")
 #: all simulated processes share it, like a lock of a library
 LOCK = threading.Lock()
 QUEUE = queue.Queue()
+EXECUTOR = ThreadPoolExecutor(1)
 
 
 def write(*words):
@@ -33,6 +35,19 @@ def tick(what):
     for _ in range(5):
         time.sleep(1)
         write_with_time(what)
+
+
+@cache
+def shared_worker():
+    """Return the queue of a thread that all actors use. The first one starts it."""
+    jobs = queue.Queue()
+
+    def serve():
+        while True:
+            jobs.get()()
+
+    threading.Thread(target=serve, daemon=True).start()
+    return jobs
 
 
 class Script(rml.Role, rml.Runnable):
@@ -119,6 +134,74 @@ class Script(rml.Role, rml.Runnable):
                 time.sleep(1)
             write_with_time("tick")
 
+    def sets_timers(self):
+        for function in (self.ticks, lambda: self.ticks(), partial(self.ticks)):
+            threading.Timer(4, function).start()
+
+    def uses_shared_threads(self):
+        shared_worker().put(partial(write_with_time, "worker"))
+        time.sleep(1)
+        EXECUTOR.submit(write_with_time, "executor")
+
+    # cleanups that wait
+
+    def work(self):
+        time.sleep(5)
+        write_with_time("done")
+
+    def closes_slowly(self):
+        with LOCK, ExitStack() as stack:
+            for _ in range(3):
+                stack.callback(time.sleep, 0.01)
+            self.work()
+
+    def release_after(self, cleanup):
+        LOCK.acquire()
+        try:
+            self.work()
+        finally:
+            cleanup()
+            LOCK.release()
+
+    def sleeps_before_release(self):
+        self.release_after(lambda: time.sleep(0.1))
+
+    def times_out_before_release(self):
+        self.release_after(lambda: threading.Event().wait(0.1))
+
+    def sleeps_after_error_before_release(self):
+        def cleanup():
+            try:
+                raise OSError
+            except OSError:
+                time.sleep(0.1)
+
+        self.release_after(cleanup)
+
+    def polls_in_cleanup(self):
+        with LOCK:
+            try:
+                self.work()
+            finally:
+                end_s = time.monotonic() + 1
+                while time.monotonic() < end_s:
+                    time.sleep(0.1)
+
+    def retries(self):
+        with LOCK:
+            for _ in range(5):
+                with suppress(BaseException):
+                    time.sleep(1)
+            with suppress(BaseException):
+                time.sleep(0)
+                write_with_time("done")
+
+    def retries_for_ever(self):
+        with LOCK:
+            while True:
+                with suppress(BaseException):
+                    time.sleep(1)
+
     def holds_lock(self):
         self.call_task(self.id, "await-lock")
         with LOCK:
@@ -167,6 +250,30 @@ class Script(rml.Role, rml.Runnable):
 
     def hangs(self):
         self.stopped.wait()
+
+
+class SlowStopper(rml.Role, rml.Runnable):
+    """A role whose `stop()` needs the lock that `run()` holds, and then waits for the end of `run()`."""
+
+    def __init__(self):
+        super().__init__()
+        self.returned = threading.Event()
+
+    def run(self):
+        with LOCK:
+            try:
+                time.sleep(5)
+            finally:
+                time.sleep(0.1)
+                time.sleep(0.1)
+        write_with_time("returned")
+        self.returned.set()
+
+    def stop(self):
+        with LOCK:
+            time.sleep(1)
+            write_with_time("stopped")
+        self.returned.wait()
 
 
 class Signaller(rml.Role, rml.Runnable):

@@ -179,9 +179,47 @@ def test_a_crash_does_not_break_a_queue_that_is_being_filled():
     assert diary() == ["b/own 1"]
 
 
-def test_a_loop_that_catches_the_crash_does_not_continue():
+def test_a_loop_that_catches_the_crash_does_not_outlast_it():
     run_crashing_device("catches_everything")
-    assert diary() == [f"tick {second}" for second in (1, 2, 2.5, 9, 10, 11, 12, 13)]
+    assert diary() == [f"tick {second}" for second in (1, 2, 2.5, 2.5, 2.5, 9, 10, 11, 12, 13)]
+
+
+@pytest.mark.parametrize(
+    "does",
+    [
+        "closes_slowly",
+        "sleeps_before_release",
+        "times_out_before_release",
+        "sleeps_after_error_before_release",
+        "polls_in_cleanup",
+        "retries",
+    ],
+)
+def test_the_next_process_gets_the_lock_of_a_thread_that_waits_again(does):
+    run_crashing_device(does)
+    assert diary() == ["done 13"]
+
+
+def test_a_deadlock_names_a_frozen_thread():
+    with pytest.raises(DeadlockError, match=r"device/device.run\(\) is frozen[\s\S]*in retries_for_ever"):
+        run_crashing_device("retries_for_ever")
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_stop_method_runs_at_the_crash_and_cannot_prevent_the_restart(seed):
+    device = {"name": "device", "roles": {"own": f"{ROLES}.SlowStopper"}}
+    run(experiment(device, devices={"device": DOWN_FOR_A_WHILE}, seed=seed), strict=True)
+    assert diary()[:2] == ["stopped 2.5", "returned 13.2"]
+
+
+def test_the_timers_of_a_role_end_at_the_crash():
+    run_crashing_device("sets_timers")
+    assert diary() == [f"tick {second}" for second in range(13, 18) for _ in range(3)]
+
+
+def test_shared_threads_survive_the_actor_that_has_started_them():
+    run_crashing_device("uses_shared_threads")
+    assert diary() == ["worker 0", "executor 1", "worker 8", "executor 9"]
 
 
 @pytest.mark.parametrize("stored_tasks", [False, True])

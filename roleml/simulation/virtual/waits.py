@@ -20,6 +20,7 @@ from roleml.shared.tracebacks import own_frames_of
 from roleml.shared.units import some_of
 from roleml.simulation.main_process.all_hosts import Hosts
 from roleml.virtual.locks import HeldLock
+from roleml.virtual.unwinding import MOST_REPEATS, frozen_threads
 
 T = TypeVar("T")
 
@@ -73,7 +74,7 @@ def describe_turn(frame: FrameType | None) -> list[str]:
 def describe_waits(hosts: Hosts | None) -> list[str]:
     """Return lines about each thread that waits within a role or the application. Equal waits are joined."""
     gc.unfreeze()
-    stacks = [_Stack.of(each.gr_frame) for each in gc.get_objects() if _is_thread(each)]
+    stacks = [_Stack.of(each.gr_frame) for each in gc.get_objects() if _is_waiting_thread(each)]
     waits: dict[tuple[str, ...], list[str]] = {}
     for stack in stacks:
         lines = [f"  {line}" for line in own_frames_of(stack.frames)]
@@ -86,12 +87,25 @@ def describe_waits(hosts: Hosts | None) -> list[str]:
         described += [f"{some_of(waiters)} {verb} for {awaited}", *lines]
     if len(found) > MOST_WAITS:
         described.append(f"and {len(found) - MOST_WAITS} other waits")
-    return [*described, *_describe_absent_actors(hosts)]
+    return [*described, *_describe_frozen_threads(), *_describe_absent_actors(hosts)]
 
 
-def _is_thread(value: object) -> bool:
-    """Return True for a greenlet, which takes the place of a thread under the virtual clock."""
-    return issubclass(type(value), greenlet)  # `isinstance` would run the code of proxies
+def _is_waiting_thread(value: object) -> bool:
+    """Return True for a greenlet, which takes the place of a thread here, unless it is frozen."""
+    is_thread = issubclass(type(value), greenlet)  # `isinstance` would run the code of proxies
+    return is_thread and value not in frozen_threads
+
+
+def _describe_frozen_threads() -> Iterator[str]:
+    """Yield lines about the threads that a simulated crash could not end. Equal ones are listed once."""
+    stacks = [_Stack.of(each.gr_frame) for each in frozen_threads]
+    found = {(stack.who or "a thread", *own_frames_of(stack.frames)) for stack in stacks}
+    for who, *lines in sorted(found)[:MOST_WAITS]:
+        yield (
+            f"{who} is frozen and keeps its locks, since it has caught its actor's crash {MOST_REPEATS} "
+            "times; catch only 'Exception'"
+        )
+        yield from (f"  {line}" for line in lines)
 
 
 def _describe_awaited(stack: _Stack, hosts: Hosts | None) -> str:
