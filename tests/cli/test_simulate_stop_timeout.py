@@ -15,6 +15,7 @@ from tests.hosting.test_stops import Command
 from tests.programs import Program, run_program
 
 APPLICATION = """
+import os
 import threading
 import time
 
@@ -37,6 +38,18 @@ class Uploader(rml.Role, rml.Runnable):
 
     def stop(self):
         self.stopped.set()
+
+class Computer(Uploader):
+    # It is in a long turn of the virtual clock when the signal arrives.
+    def run(self):
+        print("running", flush=True)
+        end_s = sum(os.times()[:2]) + 4
+        while sum(os.times()[:2]) < end_s:
+            pass
+        while not self.stopped.wait(0.01):
+            pass
+        time.sleep(1.5)
+        print("uploaded", flush=True)
 
 class Leaver(rml.Role, rml.Runnable):
     @rml.Task(expand=True)
@@ -65,9 +78,11 @@ def test_handlers_get_that_time_at_the_end_of_a_run(tmp_path, monkeypatch, capsy
 
 @pytest.mark.posix
 @pytest.mark.cold_starts
-def test_a_role_gets_that_time_after_a_signal(tmp_path):
-    write_application(tmp_path, "uploads.Uploader")
-    with Program(tmp_path, "roleml", "simulate", "app.yaml", "-q", "--stop-timeout", "60") as program:
+@pytest.mark.parametrize(("clock", "role"), [("real", "Uploader"), ("virtual", "Computer")])
+def test_a_role_gets_that_time_after_a_signal(tmp_path, clock, role):
+    write_application(tmp_path, f"uploads.{role}")
+    flags = ["--clock", clock, "--stop-timeout", "60"]
+    with Program(tmp_path, "roleml", "simulate", "app.yaml", "-q", *flags) as program:
         program.line_with("running")
         program.terminate()
         assert program.end() == 143

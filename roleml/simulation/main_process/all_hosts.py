@@ -478,10 +478,10 @@ class Hosts:
         self._record_item(item)
 
     def _stop_all(self, *, failed: bool) -> None:
-        """Stop all actors and workers. If the run has `failed`, running handlers get almost no time."""
+        """Stop all actors and workers. If the run has `failed`, handlers get almost no time by default."""
         self._rescue.is_running = False
         timeout_s = self._stop_timeout_s or (BROKEN_OFF_S if failed else STOP_TIMEOUT_S)
-        if failed and self._experiment.clock == "virtual":
+        if failed and self._experiment.clock == "virtual" and self._stop_timeout_s is None:
             timeout_s = 0.0  # computing takes no time, so all remaining rounds would fit into any other
         with self._stack as steps:  # in reverse order; each runs even if the one before was interrupted
             # The Conductor is last. Actors that wait for others end, since these have left.

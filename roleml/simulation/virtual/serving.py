@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.actor import rng_state
-from roleml.core.executions import STOP_MARGIN_S
 from roleml.experiments.outcome import Outcome
 from roleml.library.data.common.shown_warnings import not_warning
 from roleml.library.models.torch.settings import apply_torch_settings
@@ -74,8 +73,7 @@ def _run_experiment(setup: Setup, world: World, supervisor: Supervisor, control:
         start_s = _last_time_s(setup.record)
     world.begin(start_s, seed, names=names, secrets=experiment.seeded_noise)
     supervisor.max_busy_s = experiment.max_busy_s
-    if setup.stop_timeout_s is not None:
-        supervisor.halt_s = setup.stop_timeout_s + STOP_MARGIN_S
+    supervisor.stop_timeout_s = setup.stop_timeout_s
     refuse_outside()
 
     def show(progress: Progress) -> None:

@@ -76,8 +76,8 @@ class Supervisor:
         self.world = world
         self._loop = world.loop
         self.max_busy_s = math.inf
-        #: After a halt, the real time until the process ends. The time for writing results does not count.
-        self.halt_s = STOP_TIMEOUT_S + STOP_MARGIN_S
+        #: After a halt, the real time in which no turn is abandoned, if the user has given one.
+        self.stop_timeout_s: float | None = None
         self._main = gevent.getcurrent()
         self._hosts: Hosts | None = None
         self._jobs: list[_RepeatedJob] = []
@@ -187,14 +187,16 @@ class Supervisor:
     def _is_turn_long(self, stall: Stall) -> bool:
         """Return True if the watchdog should interrupt the running thread, and call `_on_long_turn`."""
         longest_s = max(stall.busy_s, stall.blocked_s)
-        if stall.halted_s > LAST_TURN_S:
+        if stall.halted_s > (self.stop_timeout_s or LAST_TURN_S):
             return True
+        if self._is_halted() and self.stop_timeout_s is not None:
+            return False
         needs_note = stall.busy_s > LONG_TURN_S and not self._has_noted
         return self._is_halt_pending or longest_s > self.max_busy_s or needs_note
 
     def _end_if_stuck(self, stall: Stall, frame: FrameType | None) -> None:
         """Report an error and exit, if a halt takes too long, or the watchdog cannot interrupt a thread."""
-        if stall.halted_s > self.halt_s:
+        if stall.halted_s > (self.stop_timeout_s or STOP_TIMEOUT_S) + STOP_MARGIN_S:
             error = self._error
         elif stall.blocked_s > self.max_busy_s + LAST_TURN_S:
             error = self._error or _blocked_error(stall, frame)
