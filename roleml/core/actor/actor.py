@@ -12,6 +12,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from roleml.core.actor.callers import Callers
 from roleml.core.actor.calls import Invocation
+from roleml.core.actor.checkpoints import Checkpoints
 from roleml.core.actor.elements import ElementInstance
 from roleml.core.actor.event_subscribers import Handler
 from roleml.core.actor.failures import FailureReport, Failures
@@ -697,6 +698,11 @@ def is_simulated(role: Role) -> bool:
 def when_pickled(actor: BaseActor, listener: Callable[[Envelope, Body], object]) -> None:
     """Call ``listener(envelope, body)`` whenever an actor sends a pickle. Simulations warn of those."""
     actor._mailbox.on_pickle(listener)
+
+
+def checkpoints_of(actor: BaseActor) -> Checkpoints:
+    """Return an actor's checkpoints, which have no path if it saves none."""
+    return actor._parts.checkpoints
 
 
 def failures_of(actor: BaseActor) -> Failures:

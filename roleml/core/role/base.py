@@ -119,6 +119,8 @@ class Role:
     configured_rounds: int | None = None
     #: With True, this role is not warned of events that it has missed while it was away.
     tolerates_missed_events: bool = False
+    #: With True, it is not an error if a source lacks an event to which this role's declared handlers listen.
+    tolerates_missing_channels: bool = False
     #: With False, the first event of a source does not wait for this role's declared handlers.
     needs_first_events: bool = True
     _name: str = ""
