@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from roleml.core.actor.actor import BaseActor
 from roleml.library.recorder import record as module
 from roleml.library.recorder import recording
 from roleml.library.recorder.entries import Entry
@@ -20,7 +21,7 @@ from roleml.library.recorder.record import Record, gaps_of, reports_in
 from roleml.library.recorder.recording import Recording, Unrecorded, recorded
 from roleml.library.recorder.writers import open_to_append
 from roleml.messaging.exceptions import MsgConnectionError
-from tests.actors import at
+from tests.actors import Actors, at
 
 ENTRY, WARNING = Entry(1, at("a/r"), 1, {"loss": 1.0}), LogLine(1, "a", "WARNING", "", "careful")
 
@@ -197,3 +198,17 @@ def test_only_a_folder_needs_the_broker_to_admit_a_recording(
             assert (type(found), made.called) == (Unrecorded, display is print)
     with pytest.raises(MsgConnectionError), recorded("", tmp_path):
         pass
+
+
+def test_no_log_is_awaited_from_an_actor_without_the_native_role(tmp_path: Path) -> None:
+    actors = Actors()
+    actors.start("worker")
+    actors.start("observer", cls=BaseActor)
+    try:
+        with Recording(actors.broker, tmp_path, name="recorder") as made:
+            made.follow(["worker", "observer"])
+            members = made.actor.ctx.relationships.all_relationships().values()
+            followed = {member for each in members for member in each if member.actor_name != "recorder"}
+    finally:
+        actors.stop()
+    assert followed == {at("worker/actor")}
