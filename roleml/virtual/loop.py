@@ -151,7 +151,7 @@ class Loop:
         if (extra := self.turns - self._jumped_at_turn - self.free_turns) > 0:
             if extra == 1:
                 self.supervisor.clock_creeps()
-            self._advance(self.now_s[0] + TURN_S)
+            self.advance(self.now_s[0] + TURN_S)
         watcher.callback = None  # gevent reads the arguments during the call
         callback(*args)
         if watcher.number == number:
@@ -164,11 +164,12 @@ class Loop:
             heapq.heappop(timers)
         if not timers:
             return False
-        self._advance(timers[0][0])
+        self.advance(timers[0][0])
         self._jumped_at_turn = self.turns
         return True
 
-    def _advance(self, time_s: float) -> None:
+    def advance(self, time_s: float) -> None:
+        """Set the clock to a later time, and make the timers ready that are due by then."""
         self.now_s[0] = time_s
         while self._timers and self._timers[0][0] <= time_s:
             self._ready.append(heapq.heappop(self._timers))

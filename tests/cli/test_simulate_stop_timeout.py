@@ -51,6 +51,20 @@ class Computer(Uploader):
         time.sleep(1.5)
         print("uploaded", flush=True)
 
+class Endless(Uploader):
+    def run(self):
+        print("running", flush=True)
+        while True:
+            sum(range(100_000))
+            time.sleep(1e-6)
+
+class Keeper(rml.Role, rml.Runnable):
+    def run(self):
+        time.sleep(100)
+
+    def stop(self):
+        print("kept", flush=True)
+
 class Leaver(rml.Role, rml.Runnable):
     @rml.Task(expand=True)
     def upload(self, _):
@@ -87,6 +101,20 @@ def test_a_role_gets_that_time_after_a_signal(tmp_path, clock, role):
         program.terminate()
         assert program.end() == 143
     assert "uploaded" in program.text
+
+
+@pytest.mark.posix
+@pytest.mark.cold_starts
+def test_that_time_also_passes_while_the_virtual_clock_almost_stands_still(tmp_path):
+    write_application(tmp_path, "")
+    profiles = [{"name": role, "roles": {"own": f"uploads.{role}"}} for role in ("Keeper", "Endless")]
+    (tmp_path / "app.yaml").write_text(json.dumps({"profiles": profiles}))
+    flags = ["--clock", "virtual", "--stop-timeout", "1"]
+    with Program(tmp_path, "roleml", "simulate", "app.yaml", "-q", *flags) as program:
+        program.line_with("running")
+        program.terminate()
+        assert program.end() == 143
+    assert "kept" in program.text
 
 
 @pytest.mark.posix

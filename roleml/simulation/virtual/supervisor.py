@@ -35,6 +35,8 @@ logger = logging.getLogger("roleml.simulation")
 LONG_TURN_S = 60.0
 #: After a halt, the real time in which long turns may still end. Further handlers may be in endless loops.
 LAST_TURN_S = 3.0
+#: After the user's time for a stop, the real time that each further step of the stop may wait.
+LATE_STEP_S = 0.1
 #: The numbers of turns at one moment that take no time: a base, and more for each actor.
 FREE_TURNS = 20_000
 FREE_TURNS_EACH = 200
@@ -78,6 +80,8 @@ class Supervisor:
         self.max_busy_s = math.inf
         #: After a halt, the real time in which no turn is abandoned, if the user has given one.
         self.stop_timeout_s: float | None = None
+        #: the real time at which the present step of the stop has to end
+        self._stop_due_s = math.inf
         self._main = gevent.getcurrent()
         self._hosts: Hosts | None = None
         self._jobs: list[_RepeatedJob] = []
@@ -125,6 +129,10 @@ class Supervisor:
                 logging.disable()  # the stop breaks off each wait, and their errors would bury the reason
             self._main.throw(Halt(self._error))
         now_s = self.world.real_s()
+        if self.stop_timeout_s is not None and now_s > self._stop_due_s:
+            # Computing takes no simulated time, so the actors' deadlines would not pass by themselves.
+            self._stop_due_s = now_s + LATE_STEP_S
+            self._loop.advance(self._loop.now() + self.stop_timeout_s)
         for job in self._jobs:
             if now_s >= job.due_s:
                 with suppress(BlockingSwitchOutError):  # a waiting thread holds a lock; try again later
@@ -134,7 +142,7 @@ class Supervisor:
     def all_wait(self) -> None:
         """End the run with a DeadlockError. The loop calls this when no thread can ever run again."""
         if self._error is None:
-            self._error = self._deadlock_error("all handlers wait, and nothing will ever wake them")
+            self._request_halt(self._deadlock_error("all handlers wait, and nothing will ever wake them"))
         self._is_halt_pending = True
 
     def clock_creeps(self) -> None:
@@ -180,6 +188,7 @@ class Supervisor:
         if self._error is None:
             self._error = error
             self._is_halt_pending = True
+            self._stop_due_s = self.world.real_s() + (self.stop_timeout_s or math.inf)
 
     def _is_halted(self) -> bool:
         return self._error is not None
