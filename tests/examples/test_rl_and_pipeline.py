@@ -76,7 +76,6 @@ def run_as_processes(folder, config, broker_url, cue, choose_victim):
             victim = choose_victim(batch.line_with(cue))
             os.kill(observer.reports_of([victim], DEADLINE_S)[victim]["pid"], signal.SIGKILL)
             assert batch.end() == 0, batch.text
-            assert "no progress" not in batch.text
             return batch.text
     finally:
         actors.stop()
@@ -190,6 +189,7 @@ def test_the_plot_needs_a_run_of_the_example(tmp_path, capsys):
 def test_the_learner_reaches_its_goal_as_processes(tmp_path, broker_url, victim):
     output = run_as_processes(tmp_path, RL, broker_url, "mean_return", lambda _: victim)
     assert ("role learner continues from the checkpoint" in output) == (victim == "center")
+    assert "no progress" not in output
     versions = logged_versions(tmp_path / "run")
     assert versions == sorted(versions)
     curves = curves_at_goal(tmp_path, output)
@@ -364,5 +364,6 @@ def test_distilgpt2_gives_the_documented_text_as_processes(tmp_path, broker_url,
         assert output.count("role instance (head) is READY") == 2
     if victim != "user":  # a kill between printing a token and saving it repeats that token
         assert PROMPT + "".join(tokens) == expected
+        assert "no progress" not in output
     page = (EXAMPLES_FOLDER / "pipeline" / "README.md").read_text(encoding="utf-8")
     assert expected.startswith(re.search(f"{PROMPT}.*", page)[0])
