@@ -215,7 +215,7 @@ class Server:
         return self._tasks.owners(actor)
 
     def cancel_orphans(self, actor: str, candidates: set[str], running: str) -> None:
-        """Cancel the jobs of some of an actor's processes, but not those of the `running` one."""
+        """Cancel the jobs of each of an actor's `candidates` that is not its `running` process."""
         self._job_owners[actor] = running
         ended = candidates - {running}
         self._tasks.interrupt(

@@ -22,7 +22,7 @@ logger = logging.getLogger("roleml.managers.task")
 class PoolStoppedError(RoleMLError, CancelledError, RuntimeError):
     """The refusal of a job after the stop of the pool's role.
 
-    It has the error type of a standard executor, and that of the jobs which the stop has cancelled.
+    Programs may catch it like a standard executor's refusal, or like the error of a cancelled job.
     """
 
     code = "RML-R023"

@@ -206,7 +206,7 @@ class ValueSender(Sender):
         self._mark_outdated(member)
 
     def _is_present(self, member: RoleInstanceID, identity: Identity | None) -> bool:
-        """Return True if an identity is certain to be that of the role object which a member has now."""
+        """Return True if an identity certainly belongs to the role object that a member has now."""
         return identity is not None and identity.role_mark != 0 and identity == self._roster.identity(member)
 
     def _report_failure(self, member: RoleInstanceID, error: BaseException) -> None:

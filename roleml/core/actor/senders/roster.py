@@ -95,7 +95,7 @@ class _Member:
     is_admitted: bool = False
     #: false from any news of a start or return until it has told its identity
     is_identified: bool = True
-    #: marks the one question whose answer counts; None if there is none
+    #: marks the one open question whose answer counts, if there is one
     question: object | None = None
     pause_s: float = FIRST_PAUSE_S
     #: the senders whose value it has yet to answer before any job
