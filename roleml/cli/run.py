@@ -7,8 +7,9 @@ import re
 import socket
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from roleml.cli.command import positive
 from roleml.cli.launch import add_arguments, refuse_containers, with_arguments
@@ -28,12 +29,8 @@ from roleml.hosting.processes import broker_of
 from roleml.hosting.ready_file import prepare_ready_file
 from roleml.monitoring.backlog import RunTasks
 from roleml.shared.importing import importing_from
-from roleml.shared.interruptions import StopSignals
 from roleml.shared.stop_limit import stop_limit
 from roleml.shared.usage import CommandError
-
-if TYPE_CHECKING:
-    from roleml.core.actor.actor import BaseActor
 
 #: After `--stop-timeout`, the time for the rest of a stop, such as the goodbye to the broker.
 LAST_STEPS_S = 5.0
@@ -132,10 +129,6 @@ def run_launch(launch: Launch, *, exit_when_done: bool = False, ready_file: Path
     if ready_file is not None:
         ready_file = Path(launch.builder().workdir, ready_file).absolute()
         prepare_ready_file(ready_file)
-    run_until_end = until_done if exit_when_done else until_stopped
-
-    def serve(actor: BaseActor, signals: StopSignals) -> None:
-        run_until_end(actor, signals, ready_file)
-
+    serve = partial(until_done if exit_when_done else until_stopped, ready_file=ready_file)
     with importing_from([launch.source]), profiled(launch.name, launch.profiling):
         return run_gracefully(lambda: prepare(launch), serve, stop_timeout_s=launch.stop_timeout_s)

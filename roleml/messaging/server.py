@@ -197,9 +197,7 @@ class Server:
 
     def _is_for_predecessor(self, job: Envelope) -> bool:
         process, role_mark = self._transport.incarnation, self.role_marks.get(job.target[1], 0)
-        return job.sequence != addressee_mark(process, 0) and job.sequence != addressee_mark(
-            process, role_mark
-        )
+        return job.sequence not in (addressee_mark(process, 0), addressee_mark(process, role_mark))
 
     def record_caller(self, request: Envelope) -> bool:
         """Record the process of a delivered request. Return True if its actor may have restarted."""
