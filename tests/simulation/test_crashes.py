@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import roleml.essentials as rml
+from roleml.library.recorder.logs import LOGS, read_logs
 from roleml.simulation import Experiment, RunEndedError, run
 
 ROLES = """
@@ -244,7 +245,8 @@ def busy_experiment(folder: Path, role: type[Busy]) -> Experiment:
     center = {"name": "center", "roles": {"buffer": {"class": Buffer}}}
     spot = {"name": "spot", "roles": {"own": {"class": role}}, "relationships": {"buffer": ["center/buffer"]}}
     section = {"clock": "virtual", "devices": {"spot": {"running": [[0, 4.5], [6, 7.9], [10, None]]}}}
-    return Experiment(folder / "app.yaml", {"profiles": [center, spot], "experiment": section})
+    idle = {"name": "idle", "roles": {}}  # the actor that is built last gets the log lines without an owner
+    return Experiment(folder / "app.yaml", {"profiles": [center, spot, idle], "experiment": section})
 
 
 def test_a_crashed_actor_logs_nothing_more(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -254,6 +256,13 @@ def test_a_crashed_actor_logs_nothing_more(folder: Path, capsys: pytest.CaptureF
     assert [text for text in outcome.warnings if "has missed" not in text] == []
     assert not outcome.failures
     assert "Traceback" not in output
+
+
+def test_a_crash_is_in_the_log_of_its_own_actor(folder: Path) -> None:
+    run(busy_experiment(folder, Busy), record=folder / "run")
+    lines = read_logs(folder / "run" / LOGS)
+    assert [line.actor for line in lines if line.text in ("spot crashes", "restarting spot")] == ["spot"] * 4
+    assert not [line for line in lines if line.actor != "spot" and "(own)" in line.text]
 
 
 def test_a_restarted_actor_logs_its_failures(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:

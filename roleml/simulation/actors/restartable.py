@@ -218,8 +218,8 @@ class SimulatedProcess:
 
     def _crash(self, time_s: float) -> None:
         """Kill the actor, drop its messages in transit, and schedule its restart if the device has one."""
-        name = self.actor.profile.name
-        logger.info("%s crashes", name)
+        with self.actor.ctx.activate():
+            logger.info("%s crashes", self.actor.profile.name)
         self._last_report = self.actor.report()
         self._sent = self.sent
         self._running = False
@@ -230,7 +230,8 @@ class SimulatedProcess:
         if self._transport is not None:
             self._transport.crash()
         roles = list(self.actor.roles)
-        self.actor.kill()
+        with self.actor.ctx.activate():  # otherwise, its last lines would be logged for another actor
+            self.actor.kill()
         begin_s, _ = self.device.running.interval(time_s)
         self._schedule(begin_s, self._restart)
         if begin_s == math.inf:
@@ -255,7 +256,8 @@ class SimulatedProcess:
                 self.actor.start()
         self._running = True
         self._restarts.put(True)
-        logger.info("restarting %s", self.actor.profile.name)
+        with self.actor.ctx.activate():
+            logger.info("restarting %s", self.actor.profile.name)
         _, end_s = self.device.running.interval(time_s)
         self._schedule(end_s, self._crash)
 
