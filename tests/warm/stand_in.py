@@ -33,15 +33,18 @@ if sys.platform != "win32":  # pytest reads the names above there too
     SIGNALS = [signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2]
 
 
+def needs_cold_start(variable: str, value: str) -> bool:
+    if variable == "PYTHON":  # `make PYTHON=...` exports it, and Python does not read it
+        return False
+    is_imitated = variable in IMITATED_VARIABLES or IMITATED_VALUES.get(variable) == value
+    return variable.startswith("PYTHON") and not is_imitated
+
+
 def choose_server(folder: str, arguments: list[str]) -> str | None:
     """Return the server for a program, or None if it needs something that only a cold start does."""
     if not arguments or os.environ.get("OMP_NUM_THREADS", "1") != "1":
         return None
-    other_variables = {
-        name: value
-        for name, value in os.environ.items()
-        if name.startswith("PYTHON") and name not in IMITATED_VARIABLES and IMITATED_VALUES.get(name) != value
-    }
+    other_variables = {name: value for name, value in os.environ.items() if needs_cold_start(name, value)}
     last_release = os.path.join(folder, LAST_RELEASE_FOLDER, "roleml")
     for package, server in ((PACKAGE, WITH_VIRTUAL_CLOCK), (last_release, WITH_CLOCK_OF_LAST_RELEASE)):
         if arguments[:-1] == ["-S", f"{package}/{CLOCK_START}", "roleml.simulation.virtual.serving", "serve"]:

@@ -98,6 +98,7 @@ def test_only_a_warm_program_begins_with_roleml(warm_python):
         return subprocess.check_output(command, env=environment) == b"True\n"
 
     assert begins_with_roleml(warm_python) == (sys.platform == "linux")
+    assert begins_with_roleml(warm_python, PYTHON="python3") == (sys.platform == "linux")
     assert not begins_with_roleml(warm_python, PYTHONHASHSEED="1")
     assert not begins_with_roleml(sys.executable)
 
