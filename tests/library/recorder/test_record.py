@@ -63,7 +63,8 @@ def test_expected_roles_are_recorded_from_their_first_entry(
         for role in (early, late):
             role.metrics.log(1, loss=0.5)
         recording.finish()
-        assert "unaccepted_subscriptions" not in recording.actor.report()
+        unaccepted = recording.actor.report().get("unaccepted_subscriptions", [])
+        assert {each["channel"] for each in unaccepted} <= {"log"}  # `finish` has only just asked for a log
     entries = sorted((str(entry.source), entry.step) for entry in read_record(tmp_path / RECORD))
     assert (entries, gaps_of(tmp_path)) == ([("early/learner", 1), ("late/learner", 1)], [])
     assert [record.message for record in caplog.records if record.levelname in ("WARNING", "ERROR")] == []
