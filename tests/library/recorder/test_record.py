@@ -16,7 +16,7 @@ from roleml.library.recorder import recording as module
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
 from roleml.library.recorder.record import Record, gaps_of
 from roleml.library.recorder.recording import Recording, recorded
-from tests.actors import DEADLINE_S, Actors, at, in_thread
+from tests.actors import DEADLINE_S, Actors, at, in_thread, wait_until
 
 
 class Learner(rml.Role):
@@ -63,8 +63,8 @@ def test_expected_roles_are_recorded_from_their_first_entry(
         for role in (early, late):
             role.metrics.log(1, loss=0.5)
         recording.finish()
-        unaccepted = recording.actor.report().get("unaccepted_subscriptions", [])
-        assert {each["channel"] for each in unaccepted} <= {"log"}  # `finish` has only just asked for a log
+        # `finish` has only just asked for the log of the late actor.
+        wait_until(lambda: "unaccepted_subscriptions" not in recording.actor.report())
     entries = sorted((str(entry.source), entry.step) for entry in read_record(tmp_path / RECORD))
     assert (entries, gaps_of(tmp_path)) == ([("early/learner", 1), ("late/learner", 1)], [])
     assert [record.message for record in caplog.records if record.levelname in ("WARNING", "ERROR")] == []
