@@ -434,6 +434,10 @@ class BaseActor:
         """Call ``listener(role, error)`` whenever ``run()`` of a role has ended, in its thread."""
         self._parts.runnables.when_returned(listener)
 
+    def returned_by(self, role: str) -> object:
+        """Return the value of a role's ``run()``, or None unless that has returned."""
+        return self._parts.runnables.values.get(role)
+
     def stop(self, timeout_s: float | None = None) -> bool:
         """End all roles, in reverse order, and disconnect from the broker.
 

@@ -50,6 +50,10 @@ class Runnables:
         self.threads: dict[str, tuple[Runnable, threading.Thread]] = {}
         #: by role whose run() has ended: its error
         self._ended: dict[str, str | None] = {}
+        #: by role whose run() has returned: its value. No report has it, since anybody may ask for one
+        self.values: dict[str, object] = {}
+        #: is called with the name of a role once its members are there. On False, its run() is left out
+        self.may_begin: Callable[[str], bool] = lambda _: True
         self._listeners: list[Callable[[str, BaseException | None], None]] = []
 
     def when_returned(self, listener: Callable[[str, BaseException | None], None]) -> None:
@@ -64,6 +68,7 @@ class Runnables:
             # a daemon thread: a role that ignores stop() must not keep the process from ending
             thread = threading.Thread(target=self._run, args=(name, role), name=f"role-{name}", daemon=True)
             self._ended.pop(name, None)
+            self.values.pop(name, None)
             self.threads[name] = role, thread
             thread.start()
 
@@ -72,7 +77,9 @@ class Runnables:
         with self._ctx.activate():
             try:
                 if self._await_members(name):
-                    reject_deferred_result(role.run())
+                    value: object = role.run()  # type: ignore[func-returns-value]  # it may return a result
+                    reject_deferred_result(value)
+                    self.values[name] = value
                     self._senders.record_return_of_run(name)
             except SystemExit as error:  # ends only this thread, as in any other thread
                 failure = error if error.code else None
