@@ -30,6 +30,7 @@ EPILOG = """\
 examples:
   roleml hub init study --sites north,south,west --users alice
   roleml hub init fleet --sites @devices.txt --users alice
+  roleml hub init lab --own-machines --sites pi1,pi2,pi3 --users me
   roleml hub init study --broker 'amqps://admin@host?cafile=ca.pem' \\
       --sites north,south,west --users alice
 
@@ -69,6 +70,12 @@ def register(hub: Parser) -> None:
         type=Path,
         help="keys that add to or replace the rules of the named sites; if you name all sites, "
         "later ones get these keys too",
+    )
+    add(
+        "--own-machines",
+        action="store_true",
+        help="for a new hub whose sites are all yours: make a key for each user, and let the sites run the "
+        "code that it signs, without approval and without rules for their data",
     )
     add("--management", metavar="URL", help="http[s]://host:port (default: the broker's port plus 10000)")
     parser.set_defaults(run=run, command="hub init")

@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.cli.broker.provision import DEFAULT_USERS
 from roleml.cli.hub.membership import Membership, changed_membership
+from roleml.cli.hub.own_machines import has_own_machines, key_file, make_keys, mark_folder
 from roleml.cli.hub.revocations import (
     former_members,
     is_person,
@@ -23,6 +24,7 @@ from roleml.cli.hub.study_broker import StudyBroker, default_authority, find_bro
 from roleml.hosting.foreground import describe
 from roleml.hub.at_hub.invitations import (
     OF_SIGNING_KEYS,
+    OWN_MACHINES_WARNING,
     SUFFIX,
     changed_login_keys,
     invite_device,
@@ -44,6 +46,7 @@ from roleml.shared.printable import printable
 from roleml.shared.shell import quote_path
 from roleml.shared.units import counted, some_of
 from roleml.shared.usage import CommandError
+from roleml.shared.yaml_files import yaml_line
 
 #: A place, such as "on north", and the action that is needed there.
 Step = tuple[str, str]
@@ -57,6 +60,7 @@ def update_study(arguments: argparse.Namespace) -> None:
     """Check everything, then change the broker, and write the files once the hub's login works."""
     folder: Path = arguments.folder
     file = folder / "hub.yaml"
+    is_own = has_own_machines(folder, has_flag=arguments.own_machines)
     before = read_settings(HubSettings, file if file.exists() else None)
     broker_users = read_passwords(folder / DEFAULT_USERS)
     members = changed_membership(arguments, before, {user.rpartition(".")[2] for user in broker_users})
@@ -99,7 +103,13 @@ def update_study(arguments: argparse.Namespace) -> None:
     without_file = {name for name in invited if not (folder / f"{name}{SUFFIX}").exists()}
     sites = set(members.devices)
     if rules is None and not before.password:
-        rules = {}
+        rules = mark_folder(folder) if is_own else {}
+    new_keys = make_keys(folder, (name for name in members.added if name not in sites)) if is_own else {}
+    if new_keys and changes.get("trusts"):
+        changes["trusts"] = changes["trusts"] | new_keys
+    if new_keys and rules is not None:
+        rules["trusts"] = (rules.get("trusts") or {}) | new_keys
+        store_rules(folder, rules)
     rules = _update_rules(arguments, members, rules, changes, without_file & sites)
 
     steps: list[Step] = []
@@ -118,9 +128,9 @@ def update_study(arguments: argparse.Namespace) -> None:
         else:
             keys = changed_login_keys(invitation, login)
         if name in sites:
-            first_step = _invite_site(folder, name, login, own_changes, members)
+            first_step = _invite_site(folder, name, login, own_changes, members, is_own=is_own)
         else:
-            first_step = _invite_user(folder, name, login, members, broker)
+            first_step = _invite_user(folder, name, login, members, broker, is_own=is_own)
         if keys and name not in added:
             holders_by_keys[name in sites, tuple(keys)].append(name)
         elif name in named or name in without_file:
@@ -135,7 +145,7 @@ def update_study(arguments: argparse.Namespace) -> None:
         for name in set(members.rotated).intersection(members.devices):
             UnusedPasswords(Path(before.folder)).add(name)
     # The hub's file comes last, so that a repeated command still notices an interrupted move.
-    write_hub_file(file, _hub_keys(file, members, broker) | hub_login)
+    write_hub_file(file, _hub_keys(file, members, broker, new_keys) | hub_login)
 
     if changed_at_hub:
         command = f"roleml hub {quote_path(file)}"
@@ -147,17 +157,30 @@ def update_study(arguments: argparse.Namespace) -> None:
     verifies_keys = merge_rules(rules, changes).get("verify_keys", True)
     if "verify_keys" in changes and named_sites - without_file:
         steps.append(_key_rule_step(sorted(named_sites - without_file), verifies_keys=verifies_keys))
-    if verifies_keys and before.password and before.devices and not sites <= set(before.devices):
+    has_site_keys = verifies_keys and (not is_own or rules.get("sites"))
+    if has_site_keys and before.password and before.devices and not sites <= set(before.devices):
         steps.append(
             ("on the other sites", "compare and accept the keys, once 'roleml runs' shows the change")
         )
+    if new_keys and before.password:
+        steps.append(_trust_step(rules.get("trusts") or new_keys))
     steps += _steps_about_users(folder, before, members)
     _warn_about_strangers(rules, members)
     _print_summary(folder, invited, members, steps)
     if not verifies_keys and (changes or without_file & sites):
         print("With 'verify_keys: false', the sites trust this hub to follow the protocol.")
         print(f"{UNVERIFIED_KEYS_LIMIT}.")
+    if is_own and (members.added or without_file & sites):
+        _warn(OWN_MACHINES_WARNING[0].lower() + OWN_MACHINES_WARNING[1:-1])
     _warn_about_address(broker)
+
+
+def _trust_step(trusts: dict[str, str]) -> Step:
+    """Return the step with which the earlier sites of one's own hub trust the key of a later user."""
+    return "on each earlier site", (
+        "replace 'trusts' in your invitation by this line; hub.yaml has the new key already\n"
+        f"trusts: {yaml_line(trusts)}"
+    )
 
 
 def _check_key_rule(file: Path | None, rules: dict[str, Any], changes: dict[str, Any]) -> None:
@@ -327,26 +350,40 @@ def _update_rules(
 
 
 def _invite_site(
-    folder: Path, name: str, login: dict[str, str], rules: dict[str, Any], members: Membership
+    folder: Path,
+    name: str,
+    login: dict[str, str],
+    rules: dict[str, Any],
+    members: Membership,
+    *,
+    is_own: bool,
 ) -> Step:
     """Write the invitation of a site, and return the first step of a new holder."""
-    written = invite_device(folder, name, login, members.devices, rules)
-    flag = "" if rules.get("data") else _DATA_FLAG
+    written = invite_device(folder, name, login, members.devices, rules, is_own_machine=is_own)
+    flag = "" if is_own or rules.get("data") else _DATA_FLAG
     return f"on {name}", f"roleml join {written.name}{flag}"
 
 
 def _invite_user(
-    folder: Path, name: str, login: dict[str, str], members: Membership, broker: StudyBroker
+    folder: Path, name: str, login: dict[str, str], members: Membership, broker: StudyBroker, *, is_own: bool
 ) -> Step:
     """Write the invitation of a user, and return the first step of a new holder."""
     pages = f"{str(broker.api).removesuffix('api')} as {broker.public.vhost}.{name}"
     hint = f"With this password, you can watch the broker at {pages}" if name in members.admins else None
-    return f"for {name}", f"roleml submit FILE --broker {invite_user(folder, name, login, hint).name}"
+    invitation = invite_user(folder, name, login, hint)
+    if is_own:
+        login_flags = f"--broker {quote_path(invitation)} --sign {quote_path(key_file(folder, name))}"
+        return f"for {name}", f"roleml submit FILE {login_flags}"
+    return f"for {name}", f"roleml submit FILE --broker {invitation.name}"
 
 
-def _hub_keys(file: Path, members: Membership, broker: StudyBroker) -> dict[str, Any]:
-    """Return the keys to set in the hub's file, except for its login."""
+def _hub_keys(
+    file: Path, members: Membership, broker: StudyBroker, new_keys: dict[str, str]
+) -> dict[str, Any]:
+    """Return the keys to set in the hub's file, except for its login. The hub is to trust the `new_keys`."""
     keys: dict[str, Any] = {"devices": members.devices, "users": members.users, "admins": members.admins}
+    if new_keys:  # the file is read again, since it may just have lost a removed user's key
+        keys["trusts"] = read_settings(HubSettings, file if file.exists() else None).trusts | new_keys
     if not file.exists():
         keys["folder"] = f"roleml-{HUB}"
     if broker.local.proxy is not None:  # the hub runs on this machine, and each site has its own network

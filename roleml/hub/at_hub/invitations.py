@@ -46,6 +46,18 @@ _OF_DEVICE = f"""\
 # {IDENTIFIERS} withholds columns such as patient_id. To allow one, add 'allow_identifiers: [NAME]'.
 # Behind an HTTP proxy, add 'proxy: http://HOST:PORT', and restart.
 """
+OWN_MACHINES_WARNING = (
+    "Any user of this hub can read all data of its sites, and with a key run any code there."
+)
+_OF_OWN_MACHINE = f"""\
+# The invitation of the site {{name}}. {_SECRET}
+#
+#   roleml join {{name}}{SUFFIX}
+#
+# {OWN_MACHINES_WARNING}
+# Use it only on your own machine. You may change these rules at any time, without a restart.
+# Behind an HTTP proxy, add 'proxy: http://HOST:PORT', and restart.
+"""
 _OF_USER = f"""\
 # The invitation of the user {{name}}. {_SECRET}
 #
@@ -71,7 +83,13 @@ def changed_login_keys(file: Path, login: Mapping[str, str]) -> list[str]:
 
 
 def invite_device(
-    folder: Path, name: str, login: Mapping[str, str], sites: list[str], changes: Mapping[str, Any]
+    folder: Path,
+    name: str,
+    login: Mapping[str, str],
+    sites: list[str],
+    changes: Mapping[str, Any],
+    *,
+    is_own_machine: bool = False,
 ) -> Path:
     """Write the invitation of a site, with safe rules. ``changes`` add to them, or replace them.
 
@@ -79,8 +97,9 @@ def invite_device(
     """
     file = folder / f"{name}{SUFFIX}"
     if changes.get("environment"):  # further variables must not remove the rule among them
+        defaults = {} if is_own_machine else SAFE_RULES
         rule = value_at(
-            load_yaml(file, edit=without_names) if file.exists() else SAFE_RULES, "environment", IDENTIFIERS
+            load_yaml(file, edit=without_names) if file.exists() else defaults, "environment", IDENTIFIERS
         )
         changes = {**changes, "environment": without_empty({IDENTIFIERS: rule, **changes["environment"]})}
     if file.exists():
@@ -89,7 +108,8 @@ def invite_device(
     rules = without_empty({**SAFE_RULES, "sites": sites if verifies_keys else None, **changes})
     explained = [f"{_explanation(key)}\n{_yaml_entry(key, value)}\n" for key, value in rules.items()]
     own = _yaml_entries({"name": name, "folder": f"roleml-{name}", **login})
-    return _write_private_file(file, "\n".join([_OF_DEVICE.format(name=name), *explained, own]))
+    head = _OF_OWN_MACHINE if is_own_machine else _OF_DEVICE
+    return _write_private_file(file, "\n".join([head.format(name=name), *explained, own]))
 
 
 @cache
