@@ -11,6 +11,7 @@ profiles:
     relationships: {head: [front/head]}
     wait_for_members_s: 300
 experiment:
+  result: user/reader
   stored_tasks: true
   devices:
     tail1: {latency_ms: 250, running: [[0, 4]]}

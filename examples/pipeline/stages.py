@@ -114,5 +114,7 @@ class Reader(rml.Role, rml.Runnable):
                 print(f"{tail.actor_name}: {text!r}", flush=True)
                 self.tokens.append(token)
 
-    def run(self) -> None:
-        print(repr(self.heads.submit("generate", self.request).result()), flush=True)
+    def run(self) -> dict[str, str]:
+        text = self.heads.submit("generate", self.request).result()
+        print(repr(text), flush=True)
+        return {"text": text}

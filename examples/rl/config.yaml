@@ -11,7 +11,9 @@ profiles:
   - name: slow
     roles: {worker: {class: reinforce.Worker, options: {step_s: 0.002}}}
     relationships: *center
+fleet: {actors: fast1|fast2|killed|slow, elastic: true, at_least: 1, wait_s: 30}
 experiment:
+  result: center/learner
   stored_tasks: true
   devices:
     killed: {running: [[0, 4], [9, null]]}

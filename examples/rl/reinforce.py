@@ -96,7 +96,7 @@ class Learner(rml.Role, rml.Runnable):
     def load_state_dict(self, state_dict: Any) -> None:
         self.state = state_dict
 
-    def run(self) -> None:
+    def run(self) -> dict[str, Any]:
         theta, version, returns = self.state
         while len(returns) < 100 or np.mean(returns[-100:]) < self.goal:
             self.save_checkpoint()  # before any worker sees this version
@@ -115,6 +115,7 @@ class Learner(rml.Role, rml.Runnable):
         self.policy.publish({"version": version, "is_final": True}, {"theta": theta})
         self.policy.flush(timeout_s=60)
         print(f"a mean return of {np.mean(returns[-100:]):.0f} after {len(returns)} episodes")
+        return {"mean_return": np.mean(returns[-100:]), "episodes": len(returns)}
 
     def take_fresh_episode(self, version: int) -> Any:
         while True:

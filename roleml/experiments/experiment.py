@@ -25,6 +25,7 @@ from roleml.core.actor.starting import WAIT_KEY
 from roleml.core.builders.actor import ActorBuilder, with_all_listeners
 from roleml.core.builders.errors import ConfigError
 from roleml.core.builders.value_types import without_empty
+from roleml.core.context import RoleInstanceID
 from roleml.experiments.configs import CONDUCTOR, MANAGER, DeployedConfigs
 from roleml.experiments.device_profiles import absolute_traces, check_devices, with_absolute_traces
 from roleml.experiments.keys import (
@@ -368,7 +369,13 @@ class Experiment:
     @property
     def commands(self) -> Sequence[str] | None:
         """The commands for the Conductor, or `None` to read them from the standard input."""
-        return self._options.commands
+        return () if self._options.result else self._options.commands
+
+    @property
+    def result_role(self) -> RoleInstanceID | None:
+        """The role whose `run()` returns the result of a run without commands, if the run names one."""
+        name = self._options.result
+        return None if name is None else RoleInstanceID.of(name)
 
     @property
     def seed(self) -> int:
@@ -614,7 +621,8 @@ class Experiment:
 
     def without_actors(self) -> Experiment:
         """Return a copy with only the section `experiment`, which can be sent to a worker process."""
-        section = {key: value for key, value in self._section.items() if key not in ("conductor", "commands")}
+        of_main_process = ("conductor", "commands", "result")
+        section = {key: value for key, value in self._section.items() if key not in of_main_process}
         return replace(self, config={"experiment": section}, marks=None, short=None)
 
     def with_defaults(self, **keys: Any) -> Experiment:

@@ -17,12 +17,15 @@ from roleml.core.builders.value_types import (
     Field,
     ListOf,
     MappingOf,
+    Name,
     Number,
     Record,
     Text,
     without_empty,
 )
+from roleml.core.context import check_name
 from roleml.experiments.device_profiles import DEVICES, ClockKey, SeededNoiseKey, check_simulated
+from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.helpers import repeated
 from roleml.library.conductor.types import WAIT_FOR_MEMBERS
 from roleml.runs.defaults import with_defaults
@@ -49,6 +52,14 @@ WorkersKey = Annotated[
         for_statistics=True,
     ),
 ]
+
+
+def _check_role_instance(text: str) -> None:
+    actor, _, role = text.partition("/")
+    if not actor or not role:
+        raise ValueError(f"expected 'actor/role', such as center/learner, not {text!r}")
+    check_name("actor", actor)
+    check_name("role", role)
 
 
 @dataclass(frozen=True)
@@ -151,6 +162,14 @@ class ExperimentOptions:
             absent_in_old_runs=True,
         ),
     ] = False
+    result: Annotated[
+        str | None,
+        Option(
+            "in a run without commands, the role whose run() returns the result, as 'actor/role'",
+            changes_results=False,
+            config_type=Name("a role instance", _check_role_instance),
+        ),
+    ] = None
 
     def __post_init__(self) -> None:
         """Give `stack` and its old name `batch` the same value."""
@@ -170,6 +189,7 @@ LIST = Record(
         ),
         "wait_for_members_s": WAIT_FOR_MEMBERS,
         "experiment": Field(Anything(), "how to run the actors"),
+        "fleet": Field(FLEET, "the sites that `roleml submit` asks for"),
     },
 )
 
@@ -214,8 +234,9 @@ def with_all_defaults(config: Mapping[str, Any]) -> dict[str, Any]:
     section = vars(ExperimentOptions(**without_empty(config.get("experiment") or {})))
     if section["start_within_s"] is None:  # the stored settings of earlier releases must compare equal
         del section["start_within_s"]
-    if not section["stored_tasks"]:
-        del section["stored_tasks"]
+    for key in ("stored_tasks", "result"):
+        if not section[key]:
+            del section[key]
     return dict(with_defaults({**config, "experiment": section}))
 
 
@@ -265,6 +286,9 @@ def check_section(section: Any, marks: Marks | None) -> None:
     if not math.isfinite(section.get("start_within_s") or 0):
         problems.add(("experiment", "start_within_s"), "expected a finite time in seconds", at_value=True)
     _check_clock(section, problems)
+    if section.get("result") and section.get("commands"):
+        text = "this run has commands, and the last one gives its result; remove 'result', or the commands"
+        problems.add(("experiment", "result"), text)
     per_actor_keys = ("name", "roles", "relationships")
     for key, value in (section.get("actor") or {}).items():
         if key in ACTOR.fields and key not in per_actor_keys:

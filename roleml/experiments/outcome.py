@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from functools import cached_property
 from typing import Any
 
+from roleml.core.context import RoleInstanceID
 from roleml.experiments.notebook import run_as_html
-from roleml.experiments.unfinished import first_failures
+from roleml.experiments.unfinished import RunEndedError, first_failures
 from roleml.library.recorder.entries import TOTAL_BYTES, is_client_count
 from roleml.messaging.stats import Sent
 from roleml.runs.json_values import plain
@@ -24,13 +26,16 @@ from roleml.shared.units import size
 
 #: The number of warnings that a summary repeats.
 MOST_WARNINGS = 5
+#: The largest result that `run()` of a role may return, as JSON.
+MOST_RESULT_BYTES = 64 << 10
+_TOO_LARGE = f"it has more than {MOST_RESULT_BYTES >> 10} KiB; use metrics or files for larger data"
 
 
 @dataclass(frozen=True)
 class Outcome:
     """The result of an experiment, with statistics."""
 
-    #: the last value other than None that a command returned
+    #: the last value other than None that a command returned, or the value of the `run()` in `experiment.result`
     result: Any
     #: the duration from the start of the first command to the end of the last one, by the run's clock
     seconds: float
@@ -150,6 +155,42 @@ class Outcome:
     def _repr_html_(self) -> str:
         """Return the summary and the main curves as HTML, for a notebook."""
         return run_as_html(self.summary(), None if self.run is None else self.run.folder)
+
+
+def run_result(role: RoleInstanceID, value: object) -> dict[str, Any]:
+    """Return the value of a role's `run()` as a run's result. NumPy's numbers become those of Python.
+
+    Raises:
+        RunEndedError: the value is not a dict, is not JSON, or is larger than `MOST_RESULT_BYTES`.
+    """
+    problem = f"the value that run() of {role} has returned cannot be the run's result"
+    if not isinstance(value, Mapping):
+        found = "None" if value is None else f"of the type {type(value).__name__}"
+        raise RunEndedError(f"{problem}: it is {found}; return a dict, such as {{'score': 0.9}}")
+    try:
+        text = json.dumps(_with_python_numbers(value), ensure_ascii=False)
+        if len(text.encode()) > MOST_RESULT_BYTES:
+            raise ValueError(_TOO_LARGE)
+    except ValueError as error:
+        raise RunEndedError(f"{problem}: {error}") from error
+    except (TypeError, RecursionError) as error:
+        advice = "return only numbers, strings, lists and dicts"
+        raise RunEndedError(f"{problem}: it is not JSON ({error}); {advice}") from error
+    result: dict[str, Any] = json.loads(text)
+    return result
+
+
+def _with_python_numbers(value: Any) -> Any:
+    """Convert the numbers and arrays of NumPy or torch in a value, also in its keys."""
+    if isinstance(value, Mapping):
+        return {_with_python_numbers(key): _with_python_numbers(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return tuple(map(_with_python_numbers, value))
+    if isinstance(getattr(value, "shape", None), tuple) and hasattr(value, "tolist"):
+        if math.prod(value.shape) > MOST_RESULT_BYTES:  # its list might not fit into the memory
+            raise ValueError(_TOO_LARGE)
+        return value.tolist()
+    return value
 
 
 def total(sent: Iterable[tuple[int, int]]) -> Sent:

@@ -125,7 +125,7 @@ def _prepare_submission(
             raise CommandError("--test-only needs a section 'federated' with 'data' and 'start_from'")
         draft = draft.with_options(test_only=True)
     if not is_short(draft.config):
-        submission = draft.submission()
+        submission = draft.submission(notes.say)
         return lambda _: submission
     from roleml.hub.at_user.submitting import Preparation  # needs NumPy
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import re
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from roleml.core.builders.errors import Problems, require_mapping
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.keys import configures_actors, with_all_defaults, with_old_stack_key
+from roleml.experiments.keys import with_all_defaults, with_old_stack_key
 from roleml.experiments.saved_model import describe_model
 from roleml.experiments.short_form.choices.options import FEDERATED, STUDY, check_options, form_of, is_short
 from roleml.experiments.short_form.choices.setting_names import separate_options
@@ -22,13 +22,19 @@ from roleml.experiments.short_form.choices.tree_options import uses_columns
 from roleml.experiments.short_form.earlier.recorded_options import short_options
 from roleml.hub.at_user.attachments import Attachments, module_files
 from roleml.hub.at_user.deliverable import require_deliverable, with_limited_scores
+from roleml.hub.at_user.live_runs import (
+    convert_for_hub,
+    describe_placement,
+    own_keys_of,
+    require_end_and_result,
+)
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
 from roleml.hub.at_user.start_from import earlier_checksums, without_parent_folders
 from roleml.hub.common.checksums import joint_checksum
 from roleml.hub.common.gate import Gate
 from roleml.hub.common.open_runs import objection_to_options, objection_to_personal_models, objection_to_run
-from roleml.hub.common.submission import SCRIPT_FILE, SITES_STORE_MODELS, Study, Submission
+from roleml.hub.common.submission import LIVE_RUNS, SCRIPT_FILE, SITES_STORE_MODELS, Study, Submission
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
 from roleml.names import with_released_names
@@ -47,17 +53,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("roleml.hub")
 
-_AS_RUN = """Make it a run configuration:
-  keep only 'name' and 'count' in 'profiles'
-  move each actor's roles to 'roles: {ACTOR: ...}'; for an actor with a 'count', write ACTOR.*
-  move its relationships to 'relationship_rules: {ACTOR: {NAME: OTHER/ROLE}}'
-  name the task with which the run ends, as in 'experiment: {commands: [call ACTOR/ROLE TASK]}'"""
-
 
 def read_submission(
     file: Path, *, key_file: Path | None = None, settings: Mapping[str, Any] | None = None, **fleet: Any
 ) -> Submission:
-    """Read a run configuration. With a key, add the modules beside it that it needs, and sign all.
+    """Read the file of a run. With a key, add the modules beside it that it needs, and sign all.
 
     ``settings`` are those of `Experiment.changed`. ``fleet`` replaces keys of `FleetOptions`.
 
@@ -97,8 +97,6 @@ class Draft:
         with reading(file):
             document, marks = load_yaml_with_marks(file)
         require_mapping(document, marks)
-        if configures_actors(document) and not is_short(document):
-            raise CommandError(f"{file.name} is a list of actors, which a hub cannot deploy. {_AS_RUN}")
         draft = Draft(file, document, marks, key_file, settings, purpose)
         return draft.with_fleet(without_empty(fleet))._with_settings_in_fleet()
 
@@ -124,8 +122,9 @@ class Draft:
             FLEET.check(section, ("fleet",), problems)
         problems.raise_if_any()
         merged = {**written, **fleet}
-        if not merged.get("open"):  # earlier hubs do not know the key
-            merged.pop("open", None)
+        for key in ("open", "elastic"):
+            if not merged.get(key):  # earlier hubs do not know the key
+                merged.pop(key, None)
         if merged.get("draw_seed") == -1:
             merged["draw_seed"] = secrets.randbits(31)
         return replace(self, config={**self.config, "fleet": merged})
@@ -182,17 +181,23 @@ class Draft:
         file = self.file.with_stem(f"{self.file.stem}-schema")
         return replace(self, file=file, config=config, marks=None, settings={})
 
-    def submission(self) -> Submission:
+    def submission(self, say: Callable[[str], object] = logger.info) -> Submission:
         """Validate the run, generate its roles, add its code and weights, and sign it if there is a key.
+
+        For a live run, `say` gets the note about unused keys, and the places of the actors.
 
         Raises:
             CommandError, ConfigError: the run is wrong, or cannot work on sites. If it needs a
                 sample of the data, the cause of the error is a `NoSampleError`.
         """
         file = self.file.absolute()
+        if self.fleet.elastic:
+            _refuse(self._objection_to_elastic())
         if not is_short(self.config):
             experiment = Experiment(file, self.config, self.marks).changed(settings=self.settings)
-            return self.pack(experiment, is_generated=False)
+            if experiment.commands and not self.fleet.elastic:
+                return self.pack(experiment, is_generated=False)
+            return self._pack_live(experiment, say)
         from roleml.hub.at_user.short_form import compile_for_sites  # needs NumPy
 
         options = self.options
@@ -207,16 +212,49 @@ class Draft:
             changes, _ = self._separate_settings()
             document["experiment"] = {key: value for key, value in section.items() if key not in changes}
         written = Experiment(file, document, self.marks)
+        if not written.commands:
+            _refuse(f"{file.name} does not say when the run ends; remove 'commands' from 'experiment'")
         experiment, script = compile_for_sites(written, self.role_settings, self.sample, self.surveyed)
         return self.pack(experiment, is_generated=True, script=script)
 
-    def pack(self, experiment: Experiment, *, is_generated: bool, script: Path | None = None) -> Submission:
+    def _objection_to_elastic(self) -> str:
+        """Return why this run cannot have `elastic` in its section `fleet`, or ""."""
+        if is_short(self.config):
+            return (
+                f"'elastic' is for runs of your own roles; to let the sites of {form_of(self.config).name!r} "
+                "come and go, write 'open: true' instead"
+            )
+        if self.fleet.open:
+            return "a run cannot be both 'elastic' and 'open'; for your own roles, remove 'open' from 'fleet'"
+        if self.key_file is None:
+            return "an 'elastic' run needs a signature; add --sign KEY, or remove 'elastic' from 'fleet'"
+        return ""
+
+    def _pack_live(self, simulated: Experiment, say: Callable[[str], object]) -> Submission:
+        """Return the submission of a list of actors, of a run without commands, or of an elastic run."""
+        experiment = convert_for_hub(simulated, say)
+        submission = self.pack(experiment, is_generated=False, own_keys=own_keys_of(simulated))
+        with importing_from(experiment.sources):
+            require_end_and_result(experiment, submission.study)
+        for line in describe_placement(experiment, submission.study):
+            say(line)
+        return submission
+
+    def pack(
+        self,
+        experiment: Experiment,
+        *,
+        is_generated: bool,
+        script: Path | None = None,
+        own_keys: dict[str, dict[str, Any]] | None = None,
+    ) -> Submission:
         """Return the submission of a complete configuration, with this draft's key and purpose.
 
         Args:
             is_generated: True if RoleML has generated the roles. Each site is then a client under its
                 own name, and the weights and objects that the roles name are sent along.
             script: the training script to send.
+            own_keys: `Study.own_keys` if this is a live run, and otherwise None.
         """
         # 1. Complete the configuration, so that all machines derive the same actors from it.
         _check_simulation_settings(experiment, noted=self.options if is_generated else {})
@@ -224,7 +262,8 @@ class Draft:
             experiment = experiment.changed(seed=secrets.randbits(31))
         attachments = Attachments(sends_pretrained=self.from_python and self.key_file is not None)
         with importing_from(experiment.sources):
-            _require_commands(experiment)
+            if experiment.conductor_deploys():
+                _refuse("the hub deploys a submitted run; remove the method 'deploy' from its Conductor")
             experiment = experiment.with_run_seed()
             local = with_old_stack_key(with_released_names(dict(experiment.config)))
             config = local
@@ -241,6 +280,8 @@ class Draft:
             needs = needed_features(config, experiment.short, has_weights=bool(weights), sampled=sampled)
 
         # 2. Describe the run for the hub and the sites.
+        if own_keys is not None:
+            needs.append(LIVE_RUNS)
         config, must_apply = _split_off_must_apply(config)
         path_by_content = {content: path for path, content in files.items()}
         study = Study(
@@ -259,6 +300,7 @@ class Draft:
             needs=needs,
             seeds_by_rank=is_generated and (self.from_python or bool(weights) or "reader" in needs),
             must_apply=must_apply,
+            own_keys=own_keys or {},
         )
         if not is_generated:
             study = replace(study, actors=_actors_for_devices(study.fleet, experiment))
@@ -347,7 +389,7 @@ def _check_simulation_settings(experiment: Experiment, noted: Mapping[str, Any])
 def _split_off_must_apply(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, list[str]]]:
     """Return a configuration without its coordinator's option `must_apply`, and `Study.must_apply`."""
     by_actor = {}
-    for actor in list(config["roles"]):
+    for actor in list(config.get("roles") or ()):
         options = dict(options_of(role_at(config, actor, "coordinator")))
         if "must_apply" in options:
             by_actor[actor] = list(options.pop("must_apply"))
@@ -362,17 +404,6 @@ def _honoured_rules(config: Mapping[str, Any]) -> dict[str, list[str]]:
         with suppress(Exception):  # a module may raise anything; the run reports that
             rules[name] = list(map(str, vars(as_class(name)).get("honours", ())))
     return rules
-
-
-def _require_commands(experiment: Experiment) -> None:
-    """Raise CommandError unless the hub can deploy a run's roles, and has commands that end the run."""
-    if not experiment.conducted or not experiment.commands:
-        raise CommandError(
-            f"{experiment.path.name} does not say when the run ends; a submitted run needs 'roles', and "
-            "commands such as experiment: {commands: [call coordinator run]}"
-        )
-    if experiment.conductor_deploys():
-        raise CommandError("the hub deploys a submitted run; remove the method 'deploy' from its Conductor")
 
 
 def _predictor_for_hub(experiment: Experiment, *, is_generated: bool) -> dict[str, Any] | None:
