@@ -39,6 +39,7 @@ def conductor_of(actor: BaseActor) -> Conductor:
         text = f"{type(conductor).__qualname__} is not a subclass of {Conductor.__module__}.Conductor"
         raise WrongTypeError(Problem(("experiment", "conductor"), text, WrongTypeError))
     conductor.takes_input = False
+    Conductor.checks_actors.put(conductor, False)  # the experiment has started and seeded its own actors
     Context.set_active_context(actor.ctx)  # commands run outside of handlers
     return conductor
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import sys
 from collections.abc import Sequence
 from html import escape
 from pathlib import Path
@@ -13,6 +12,7 @@ from roleml.library.recorder.progress import MOST_METRICS, OnProgress, Progress,
 from roleml.runs.compare.comparison import main_curves
 from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.folder import holds_run
+from roleml.shared.cli import in_notebook
 from roleml.shared.printable import printable
 
 MOST_MEMBERS = 40
@@ -26,12 +26,6 @@ LINE = "#14b8a6"
 WARNING = "border-left:3px solid #f59e0b;margin:6px 0;padding-left:.6em;white-space:pre-wrap"
 #: the opacity and the symbol for a busy client, and for an idle one
 _DOT_BY_BUSY = {True: (1, "●"), False: (0.4, "○")}
-
-
-def in_notebook() -> bool:
-    """Return True if this process is the kernel of a notebook."""
-    ipython = sys.modules.get("IPython")  # a notebook has loaded it
-    return ipython is not None and getattr(ipython.get_ipython(), "kernel", None) is not None
 
 
 def progress_in_notebook() -> OnProgress | None:

@@ -35,7 +35,7 @@ _TOO_LARGE = f"it has more than {MOST_RESULT_BYTES >> 10} KiB; use metrics or fi
 class Outcome:
     """The result of an experiment, with statistics."""
 
-    #: the last value other than None that a command returned, or the value of the `run()` in `experiment.result`
+    #: the last value other than None that a command returned, or that of the `run()` in `experiment.result`
     result: Any
     #: the duration from the start of the first command to the end of the last one, by the run's clock
     seconds: float

@@ -12,7 +12,7 @@ from typing import Literal
 from roleml.experiments.commands import conduct, conductor_of
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.lifecycle import as_run
-from roleml.experiments.notebook import in_notebook, progress_in_notebook
+from roleml.experiments.notebook import progress_in_notebook
 from roleml.experiments.outcome import Outcome, total
 from roleml.experiments.unfinished import RunEndedError, require_no_failures
 from roleml.experiments.validation import require_closed
@@ -21,6 +21,7 @@ from roleml.library.recorder.record import Record
 from roleml.library.recorder.recording import Unrecorded, recorded
 from roleml.runs.run import Run
 from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
+from roleml.shared.cli import in_notebook
 from roleml.simulation.main_process.execution import execute, run_until_returned
 from roleml.simulation.virtual.caller import require_clock, run_virtually
 from roleml.simulation.worker_processes.auto import resolve_auto_workers

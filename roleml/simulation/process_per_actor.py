@@ -93,6 +93,8 @@ def require_separable(experiment: Experiment) -> None:
         )
     if experiment.devices:
         raise CommandError("device profiles work only within one process; remove --processes")
+    if experiment.result_role is not None:
+        raise CommandError("with --processes, run() cannot return the result; remove --processes or 'result'")
     require_process_support(experiment)
 
 

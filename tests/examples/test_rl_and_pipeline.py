@@ -105,6 +105,10 @@ def logged_versions(run):
         return [int(row["step"]) for row in csv.DictReader(file) if row["name"] == "mean_return"]
 
 
+def result_of(folder):
+    return json.loads((folder / "run" / "run.json").read_text(encoding="utf-8"))["result"]
+
+
 def curves_at_goal(folder, output):
     assert int(re.search(r"a mean return of (\d+) after \d+ episodes", output)[1]) >= 475
     curves = rl_plot.read_curves(folder / "run" / "record.csv")
@@ -114,6 +118,7 @@ def curves_at_goal(folder, output):
 
 def test_the_learner_reaches_its_goal_with_a_slow_worker_and_a_killed_one(tmp_path):
     curves = curves_at_goal(tmp_path, simulate(tmp_path, RL))
+    assert result_of(tmp_path)["mean_return"] == pytest.approx(curves["mean_return"][-1][1])
     assert max(lag for _, lag in curves["lag_slow"]) > rl_plot.MAX_LAG
     before = [time_s for time_s, _ in curves["lag_killed"] if time_s < 8.5]
     after = [lag for time_s, lag in curves["lag_killed"] if time_s >= 8.5]
@@ -150,6 +155,7 @@ def test_a_worker_plays_on_if_three_crashes_interrupt_one_episode(tmp_path, firs
     (tmp_path / "stuck.py").write_text(STUCK_CENTRE, encoding="utf-8")
     content = yaml.safe_load((EXAMPLES_FOLDER / "rl" / "config.yaml").read_text(encoding="utf-8"))
     content["profiles"][0]["roles"] = {"buffer": "stuck.Buffer", "learner": "stuck.Learner"}
+    del content["experiment"]["result"]
     crashes_s = [first_crash_s + n for n in range(3)]
     starts_s = [0, *(time_s + 0.5 for time_s in crashes_s)]
     running = list(zip(starts_s, [*crashes_s, None], strict=True))
@@ -284,6 +290,7 @@ def test_the_pipeline_gives_the_whole_models_text_although_a_replica_and_the_hea
     output = simulate(tmp_path, "config.yaml")
     tails, tokens = shown_tokens(output)
     assert (final_text(output), tokens) == (expected, expected.split()[-COUNT:])
+    assert result_of(tmp_path) == {"text": expected}
     assert tails[0] != tails[-1]
     assert len(set(tokens)) > 3
     assert crashed_actors([tmp_path / "run"]) == {"tail1", "front"}

@@ -15,6 +15,7 @@ from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import Relationships
 from roleml.experiments.checks.consistency import ActorView, Check, Member, items, one_or_many
 from roleml.experiments.checks.findings import Code, Findings
+from roleml.experiments.keys import LIST
 from roleml.library.conductor.deployment import shared_wait_s
 from roleml.messaging.transport import check_url
 
@@ -34,10 +35,11 @@ class ActorsCheck(Check):
             if not isinstance(self.config["profiles"], list) or not self.config["profiles"]:
                 self.error(("profiles",), "'profiles' is a list of actor configurations", Code.PROFILES)
                 return self.findings
-            if self.config.get(WAIT_KEY) is not None:
-                problems = Problems(self.marks)
-                ACTOR.fields[WAIT_KEY].kind.check(self.config[WAIT_KEY], (WAIT_KEY,), problems)
-                self.findings.errors.extend(problems)
+            problems = Problems(self.marks)
+            for key in (WAIT_KEY, "fleet"):
+                if self.config.get(key) is not None:
+                    LIST.fields[key].kind.check(self.config[key], (key,), problems)
+            self.findings.errors.extend(problems)
             configs = [(profile, ("profiles", i)) for i, profile in enumerate(self.config["profiles"])]
         for config, path in configs:
             self._check_actor(config, path)

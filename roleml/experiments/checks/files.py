@@ -16,6 +16,7 @@ from roleml.experiments.checks.actors import ActorsCheck
 from roleml.experiments.checks.consistency import Check, listed, mappings
 from roleml.experiments.checks.findings import Code, Findings
 from roleml.experiments.checks.models import check_models
+from roleml.experiments.checks.result import check_result
 from roleml.experiments.checks.runs import RunCheck
 from roleml.experiments.checks.start_order import note_start_order
 from roleml.experiments.short_form.choices import options
@@ -102,7 +103,8 @@ def check_config(
     """
     with importing_from([*_configured_folders(config), folder]):
         profiles_have_roles = any("roles" in profile for profile in mappings(config.get("profiles")))
-        if _RUN_KEYS & set(config) or ("profiles" in config and not profiles_have_roles):
+        run_keys = _RUN_KEYS - {"fleet"} if profiles_have_roles else _RUN_KEYS
+        if run_keys & set(config) or ("profiles" in config and not profiles_have_roles):
             check: Check = RunCheck(config, marks)
         else:
             check = ActorsCheck(config, marks)
@@ -115,6 +117,7 @@ def check_config(
                 with_roles = ActorsCheck(config, marks)
                 with_roles.check()
                 check.adopt_roles_of(with_roles)
+            check_result(check)
             with OptionalSearch("the order of starting"):
                 note_start_order(with_roles)
             with OptionalSearch("the names of the relationships"):

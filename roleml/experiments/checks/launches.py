@@ -128,7 +128,7 @@ def _warn_of_conductor_keys(document: Mapping[str, Any], marks: Marks) -> None:
     """Log a warning if a list of actors has keys such as `roles`, which only a Conductor would deploy."""
     from roleml.library.conductor.types import RUN, TEMPLATE
 
-    used = {"profiles", "experiment", "fixed", "wait_for_members_s"}
+    used = {"profiles", "experiment", "fleet", "fixed", "wait_for_members_s"}
     unused = ({*RUN.fields, *TEMPLATE.fields} - used) & set(document)
     if unused:
         first = min(unused, key=list(document).index)

@@ -3,10 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from roleml.core.context import RoleInstanceID
+from roleml.experiments.checks.findings import Code
 from roleml.experiments.configs import MANAGER
+from roleml.shared.collections.nested import value_at
+from roleml.shared.interfaces import Runnable
 from roleml.shared.suggestions import did_you_mean
+
+if TYPE_CHECKING:
+    from roleml.experiments.checks.consistency import Check
+
+
+def check_result(check: Check) -> None:
+    """Add an error to a check without errors if its configuration names an unsuitable role for the result."""
+    name = value_at(check.config, "experiment", "result")
+    if name is None:
+        return
+    runs = {
+        actor.name: {
+            key: role.cls is None or issubclass(role.cls, Runnable) for key, role in actor.roles.items()
+        }
+        for actor in check.actors_with_roles.values()
+    }
+    if text := result_problem(RoleInstanceID.of(name), runs):
+        check.error(("experiment", "result"), text, Code.MEMBER, at_value=True)
 
 
 def result_problem(role: RoleInstanceID, runs: Mapping[str, Mapping[str, bool]]) -> str:

@@ -26,7 +26,8 @@ from roleml.core.role.base import Role
 from roleml.core.role.metrics import METRICS
 from roleml.experiments.device_profiles import has_visible_outages
 from roleml.experiments.experiment import CONDUCTOR, Experiment
-from roleml.experiments.outcome import total
+from roleml.experiments.outcome import run_result, total
+from roleml.experiments.unfinished import RunEndedError
 from roleml.library.data.common.idle_workers import end_idle_workers
 from roleml.library.declarations import may_reach_into_models
 from roleml.library.models.turns import offloading_idle_models
@@ -369,6 +370,16 @@ class Host:
     def metrics(self) -> list[Entry]:
         """Return the metrics that the roles have logged."""
         return [entry for process in self._built_processes.values() for entry in process.metrics]
+
+    def results(self, role: RoleInstanceID) -> list[dict[str, Any]]:
+        """Return the result of a role's `run()`, unless another host has the role. Raises RunEndedError."""
+        process = self.processes.get(role.actor_name)
+        if process is None:
+            return []
+        value = process.returned_by(role.instance_name)
+        if value is None and process.actor.killed:
+            raise RunEndedError(f"the run has no result, since {role} has crashed before it returned one")
+        return [run_result(role, value)]
 
     def sources(self) -> list[RoleInstanceID]:
         """Return the roles that can log metrics."""

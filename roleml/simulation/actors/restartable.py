@@ -105,6 +105,8 @@ class SimulatedProcess:
         self._outages_until_s = 0.0
         #: the reports of the processes before the current one, if anything had failed in them
         self._earlier_failures: list[FailureReport] = []
+        #: by role: the first value that its `run()` has returned in a process that has crashed since
+        self._earlier_values: dict[str, object] = {}
         self._end_threads: Callable[[Actor], None] = lambda actor: None  # real threads cannot be ended
         if device.crashes and is_clock_virtual():
             from roleml.simulation.actors import crashed_threads  # it needs the extra
@@ -166,6 +168,13 @@ class SimulatedProcess:
         """Call `listener(role, error)` when a role's `run()` ends, or when the actor crashes for good."""
         self._listener = listener
 
+    def returned_by(self, role: str) -> object:
+        """Return the value of a role's `run()`, or None. A thread that outlives its crash does not count."""
+        value = self._earlier_values.get(role)
+        if value is None and not self.actor.killed:
+            return self.actor.returned_by(role)
+        return value
+
     def start(self) -> None:
         """Start the actor, unless it has crashed already."""
         with self._lock, self.actor.ctx.activate(), preserved_modes():
@@ -221,6 +230,7 @@ class SimulatedProcess:
         with self.actor.ctx.activate():
             logger.info("%s crashes", self.actor.profile.name)
         self._last_report = self.actor.report()
+        self._earlier_values = {role: self.returned_by(role) for role in self.actor.roles}
         self._sent = self.sent
         self._running = False
         self._has_crashed = True

@@ -280,6 +280,11 @@ class Hosts:
         """Return the metrics that all roles have logged."""
         return list(chain(*self._call_all_hosts("metrics"), self._remote_metrics))
 
+    def result_of(self, role: RoleInstanceID) -> dict[str, Any]:
+        """Return the value of a role's `run()` as a run's result. Raises RunEndedError if it is not one."""
+        (result,) = chain(*self._call_all_hosts("results", role))
+        return dict(result)
+
     def warnings(self) -> list[str]:
         """Return the different warnings of this run. After the exit, that includes the stop."""
         stopped = [self._stopped[each].warnings for each in (None, *self._workers) if each in self._stopped]

@@ -13,9 +13,10 @@ from dataclasses import replace
 from functools import partial
 
 from roleml.core.actor import rng_state
-from roleml.core.builders.errors import ConfigError, Problem
+from roleml.core.builders.errors import ConfigError, Problem, Problems
 from roleml.core.builders.role import RoleBuilder
 from roleml.core.logs import logged_warnings
+from roleml.experiments.checks.result import result_problem
 from roleml.experiments.commands import conduct, conductor_of
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import Outcome
@@ -70,6 +71,8 @@ def execute(
     ):
         before_cleanup.callback(interruptions.hold)
         on_hosts(hosts)
+        if not hosts.bare:
+            _check_result_role(experiment, hosts)
         if experiment.conducted:
             conductor = conductor_of(hosts.here.processes[CONDUCTOR].actor)
             hosts.start()
@@ -77,6 +80,7 @@ def execute(
             if hosts.bare:
                 conductor.take_charge()
                 conductor.deploy(experiment.run_spec())
+                _check_result_role(experiment, hosts)
             hosted = hosts.roles()
             roles = sum(map(len, hosted.values())) + hosts.grouped_role_count - 1  # without the Conductor
             runners = [name for name, own in hosted.items() if any(own.values())]
@@ -99,6 +103,8 @@ def execute(
             )
         else:
             outcome = hosts.watch(lambda: run_until_returned(hosts, hosts.begin, hosts.sent, strict=strict))
+        if experiment.result_role is not None:
+            outcome = replace(outcome, result=hosts.result_of(experiment.result_role))
         entries = sorted(hosts.metrics(), key=lambda entry: entry.time)
         rows = [entry.to_row() for entry in entries]
     return replace(
@@ -109,6 +115,15 @@ def execute(
         why_separate=hosts.why_separate,
         workers_note=hosts.workers_note,
     )
+
+
+def _check_result_role(experiment: Experiment, hosts: Hosts) -> None:
+    """Raise ConfigError if `experiment.result` names a role that is missing, or has no `run()`."""
+    role = experiment.result_role
+    if role is not None and (text := result_problem(role, hosts.roles())):
+        problems = Problems(experiment.marks)
+        problems.add(("experiment", "result"), text, at_value=True)
+        problems.raise_if_any()
 
 
 def _wait_for_runs(hosts: Hosts, awaited: Collection[tuple[str, str]]) -> None:

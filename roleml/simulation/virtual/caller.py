@@ -20,7 +20,6 @@ from roleml.core.role.exceptions import RemoteTraceback
 from roleml.experiments.checkpoints import resumes_checkpoints
 from roleml.experiments.device_profiles import keys_of
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.notebook import in_notebook
 from roleml.experiments.outcome import Outcome
 from roleml.library.data.common.shown_warnings import told_warnings
 from roleml.library.models.torch.settings import changed_torch_settings
@@ -28,6 +27,7 @@ from roleml.library.recorder.progress import OnProgress, Progress
 from roleml.library.recorder.record import SHOW_S
 from roleml.messaging.link import ObjectSocket
 from roleml.runs.settings import replaced, settings
+from roleml.shared.cli import in_notebook
 from roleml.shared.extras import install_command
 from roleml.shared.importing import importing_from, load_definition
 from roleml.shared.interruptions import Interruptions
