@@ -99,6 +99,8 @@ class Envelope(NamedTuple):
     In a pool's task, ``sequence`` is the `addressee_mark` of those who may run it.
     In an answer, it is a process mark, by which the caller notices a restart, or 0 for none.
     An answer's ``key`` is the remark of a `Remarked` value.
+
+    ``needs_sender`` is not sent. It lets the broker pass a task's large body on without storing it.
     """
 
     kind: Kind
@@ -113,6 +115,7 @@ class Envelope(NamedTuple):
     key: str = ""
     note: Note | None = None
     incarnation: str = ""
+    needs_sender: bool = False
 
     @property
     def where(self) -> str:

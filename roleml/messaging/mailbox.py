@@ -277,18 +277,25 @@ class Mailbox:
         key: str = "",
         *,
         addressee: int | None = None,
+        needs_sender: bool = False,
     ) -> list[Pending]:
         """Send the same request to several targets, without waiting. Its content is encoded and sent once.
 
         With an `addressee`, `Pending.process` and `Pending.role_mark` tell who has answered, and a restart
         causes no warning. If that is an `addressee_mark` instead of 0, a task is a *job*: a successor of its
-        target declines it, and a restart of this actor cancels it.
+        target declines it, and a restart of this actor cancels it. For `needs_sender`, see `Envelope`.
 
         Raises:
             EncodeError: the content cannot be sent. Nothing was sent.
         """
         with self._traced(kind, source, targets, channel) as trace:
-            return self._send_request(kind, source, targets, channel, content, trace, key, addressee)
+            return self._send_request(
+                kind, source, targets, channel, content, trace, key, addressee, needs_sender
+            )
+
+    def encode(self, content: Any) -> Body:
+        """Return the body of a message, which shares the content's memory. Raises ``EncodeError``."""
+        return self._plain_codec.encode(content)
 
     def copy_with_size(self, content: Any) -> tuple[Any, int]:
         """Return the content as another actor would get it, and its bytes. May raise ``CodecError``."""
@@ -352,6 +359,7 @@ class Mailbox:
         trace: str,
         key: str = "",
         addressee: int | None = None,
+        needs_sender: bool = False,
     ) -> list[Pending]:
         pendings, remote = [], []
         for target in targets:
@@ -392,6 +400,8 @@ class Mailbox:
         for pending in pendings:
             if kind is not Kind.CONTROL:
                 self.stats.add_call(source, pending.target, channel)
+        if needs_sender:
+            envelopes = [envelope._replace(needs_sender=True) for envelope in envelopes]
         if body is not None:
             self._send(envelopes, body)
         if len(envelopes) < len(pendings):

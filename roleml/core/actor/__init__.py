@@ -18,7 +18,8 @@
   `element_holder.py` holds it.
 - `runnables.py` has the threads of `Runnable` roles, `status.py` the statuses of roles, and `native.py` the
   native role.
-- `kept_payloads.py` keeps a validated model for the next round.
+- `kept_payloads.py` keeps a validated model for the next round. `value_version.py` rebuilds a latest value
+  from its changes.
 - `meter.py` gives a coordinator the bytes and seconds of its calls.
 - `task_children.py` tells whether a stop has ended a task's worker processes.
 """

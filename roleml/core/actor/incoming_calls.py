@@ -289,7 +289,7 @@ class IncomingCalls:
         if isinstance(message.payloads.get(REFERENCE), PayloadVersion):
             versions = self._kept_versions.setdefault(name, KeptVersions())
             owner = caller if served.callers is None else None
-            message = versions.restore(served.role, owner, message) or message
+            message = versions.restore(served.role, caller, owner, message) or message
         elif kept is not None and (kept.caller == caller or served.callers is not None):
             if REFERENCE in message.payloads:
                 message = kept.restore(message) or message

@@ -13,6 +13,7 @@ A payload that changes a little from task to task has a `PayloadVersion` instead
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Hashable
 from dataclasses import dataclass
 
 from roleml.core.context import RoleInstanceID
@@ -27,6 +28,8 @@ KEEP = "keep-payload"
 REFERENCE = "rml_reference"
 #: The refusal in step 3. Callers recognise it by this text.
 NOT_KEPT = "the payload of an earlier call is no longer kept, and has to be sent again"
+#: A role keeps so many versions. Beyond that, it drops the one that it has not used for the longest time.
+MOST_SLOTS = 32
 
 
 @register_dataclass
@@ -42,12 +45,12 @@ class PayloadReference:
         return PayloadReference(name, encoded.digest().hex())
 
 
-@dataclass(frozen=True)
 class PayloadVersion(ABC):
     """The request to keep a payload of a task. It comes with that payload, or makes it from the kept one."""
 
-    #: A role keeps one payload for each value of this, so that tests do not displace the one that it trains.
-    is_only_tested: bool
+    @abstractmethod
+    def slot(self, caller: RoleInstanceID) -> Hashable:
+        """Return the key under which a role keeps the payload. It displaces only one with the same key."""
 
     @abstractmethod
     def restore(self, role: Role, message: Message, kept: Body | None) -> tuple[Message, Body] | None:
@@ -103,15 +106,21 @@ class KeptVersions:
     """The payloads that one role's last tasks with a `PayloadVersion` have had."""
 
     def __init__(self) -> None:
-        self._kept: dict[bool, tuple[RoleInstanceID | None, Body]] = {}
+        self._kept: dict[Hashable, tuple[RoleInstanceID | None, Body]] = {}
 
-    def restore(self, role: Role, owner: RoleInstanceID | None, message: Message) -> Message | None:
+    def restore(
+        self, role: Role, caller: RoleInstanceID, owner: RoleInstanceID | None, message: Message
+    ) -> Message | None:
         """Return the whole message and keep its payload, or return None. Only its `owner` can build on it."""
         version: PayloadVersion = message.payloads[REFERENCE]
-        earlier_owner, kept = self._kept.get(version.is_only_tested, (None, None))
+        slot = version.slot(caller)
+        earlier_owner, kept = self._kept.get(slot, (None, None))
         restored = version.restore(role, message, kept if earlier_owner == owner else None)
         if restored is None:
             return None
         whole, body = restored
-        self._kept[version.is_only_tested] = (owner, body)
+        self._kept.pop(slot, None)
+        self._kept[slot] = (owner, body)
+        for unused in list(self._kept)[:-MOST_SLOTS]:
+            self._kept.pop(unused, None)
         return whole

@@ -152,6 +152,7 @@ class Runnables:
         says_how = has_own_stop(role)
         if not says_how:
             thread.join(min(GRACE_S, deadline.next_wait_s() / 2))
+            self._senders.finish_uploads(deadline, name)  # an upload cannot begin while calls are aborted
         # a role without a stop() of its own may be blocked in a call: abort its calls
         with nullcontext() if says_how else self._mailbox.released(name):
             while thread.is_alive() and not deadline.exhausted:

@@ -36,7 +36,12 @@ class Shutdown:
         """Wait for handlers and runnables until the deadline, end all roles, and disconnect."""
         deadline = self.deadline
         try:
-            for finish in (self._await_handlers, self._parts.runnables.stop_all, self._finish_events):
+            for finish in (
+                self._await_handlers,
+                self._parts.runnables.stop_all,
+                self._finish_events,
+                self._parts.senders.finish_uploads,
+            ):
                 if not finish(deadline) and deadline is self.deadline:
                     self._leave_behind()
                     deadline = Deadline(LAST_MOMENT_S)

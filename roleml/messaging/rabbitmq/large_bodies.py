@@ -26,6 +26,7 @@ each cut. So the sender keeps a *spare* copy, which lets a receiver acknowledge 
 On a cluster, the queues of requests and replies are replicated, which would copy a large body to several
 nodes. So all chunks go to the queue of the receiving process, which exists on one node only, and the sender
 keeps the body. A task needs its body until it has a result, since another process may have to run it again.
+The values of a `LatestValue` with ``changes=True`` take this route on any broker.
 
 `chunks` has the state of the receiver, and `uploads` that of the sender.
 """

@@ -347,12 +347,14 @@ class Outbound:
     def _send_large(self, messages: Sequence[Outgoing], body: Body) -> None:
         """Send a body to the queues of its messages, and then the messages.
 
-        For services, and always on a cluster, the queues of the target processes are used instead.
+        For services, with `needs_sender`, and always on a cluster, the queues of the target processes are
+        used instead.
         """
         envelopes = [message.envelope for message in messages if message.envelope is not None]
-        kind, on_cluster = envelopes[0].kind, self._consuming.on_cluster
+        kind = envelopes[0].kind
+        needs_sender = envelopes[0].needs_sender or self._consuming.on_cluster
         receivers = Counter(envelope.target[0] for envelope in envelopes)
-        if kind is Kind.SERVICE or on_cluster:
+        if kind is Kind.SERVICE or needs_sender:
             uses = receivers
             keys = [topology.process_key(actor) for actor in uses]
         else:
@@ -367,8 +369,8 @@ class Outbound:
         reference = Reference(
             upload.transfer,
             frame_bytes(body),
-            kept=on_cluster or (kind is Kind.SERVICE and body.nbytes > WHOLE_BYTES),
-            spare=kind is Kind.TASK and not on_cluster,
+            kept=needs_sender or (kind is Kind.SERVICE and body.nbytes > WHOLE_BYTES),
+            spare=kind is Kind.TASK and not needs_sender,
         )
         if reference.kept or reference.spare:
             open_ = {(envelope.target[0], envelope.id) for envelope in envelopes}

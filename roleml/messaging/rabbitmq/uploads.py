@@ -70,6 +70,8 @@ class Kept:
 
     def is_for(self, actor: str) -> bool:
         """Return true if the actor may get it. Only subscribers know the id of an event's body."""
+        if self.is_task:  # one receiver's task may be cancelled while another still needs the body
+            return any(receiver == actor for receiver, _ in self.open.copy())
         return bool(self.exchange) or actor in self.uses
 
 

@@ -8,7 +8,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.actor.senders import job_sender
-from roleml.core.actor.senders.latest_value import LARGE_BYTES
+from roleml.core.actor.senders.value_sender import LARGE_BYTES
 from tests.actors import DEADLINE_S, at, wait_until
 from tests.core.actor.senders_contract import (
     Worker,

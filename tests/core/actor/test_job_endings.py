@@ -14,7 +14,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.actor.actor import failures_of
-from roleml.core.actor.senders import latest_value
+from roleml.core.actor.senders import value_sender
 from roleml.shared.interruptions import StopSignals
 from roleml.testing import hosted
 from tests.actors import DEADLINE_S, in_thread, wait_until
@@ -202,7 +202,7 @@ def test_a_stop_ends_the_flushes_of_a_run(actors, monkeypatch, timeout_s):
         role.policy.publish({"version": 1})
         flushed.extend(role.policy.flush(timeout_s) for _ in range(2))
 
-    monkeypatch.setattr(latest_value, "LAST_FLUSH_S", 0.05)
+    monkeypatch.setattr(value_sender, "LAST_FLUSH_S", 0.05)
     flushed, worker = [], start_worker(actors, "a")
     role, _ = start_search(actors, run, stop=lambda _: None)
     worker.next_start()
@@ -221,7 +221,7 @@ def test_a_run_may_still_flush_a_last_value_during_its_stop(actors, monkeypatch)
         is_stopping.set()
         wait_until(lambda: role.policy._sender._flushes_of_run)
 
-    monkeypatch.setattr(latest_value, "LAST_FLUSH_S", DEADLINE_S)
+    monkeypatch.setattr(value_sender, "LAST_FLUSH_S", DEADLINE_S)
     flushed, is_stopping, worker = [], threading.Event(), start_worker(actors, "a")
     role, _ = start_search(actors, run, stop=stop)
     stopping = in_thread(role.base.stop)

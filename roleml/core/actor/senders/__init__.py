@@ -8,5 +8,6 @@ learns from `Members` who is online, and decides who may get a job.
 - `outlet.py` connects a sender with its actor, and tells a lost task from a failed one.
 - `worker_pool.py` is the pool's public face. `job_queue.py` decides which job goes to which member,
   `job_sender.py` carries that out, and `job_future.py` has the outcome.
-- `latest_value.py` has the other declaration, with its sender.
+- `latest_value.py` has the other declaration, and `value_sender.py` its sender. `change_sender.py` extends
+  that for ``changes=True``.
 """

@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.core.actor.senders.roster import Listener, Roster
 from roleml.messaging.requests import Pending
+from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Instant, shared_pool
 from roleml.shared.forks import REMEDY
 
@@ -61,6 +62,10 @@ class Sender(Listener, ABC):
     @abstractmethod
     def stop_waits(self) -> None:
         """End the waits of ``run()``, since it must return. Those of handlers go on."""
+
+    def finish_uploads(self, deadline: Deadline) -> bool:
+        """Wait for the background uploads of what has been published. Return False at the deadline."""
+        return True
 
     @abstractmethod
     def close(self) -> None:

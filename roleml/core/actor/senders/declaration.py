@@ -14,6 +14,7 @@ from roleml.core.actor.senders.outlet import Outlet
 from roleml.core.actor.senders.roster import Roster
 from roleml.core.role.base import Role
 from roleml.core.role.types import PluginAttribute
+from roleml.shared.deadline import Deadline
 from roleml.shared.forks import renew_locks
 
 S = TypeVar("S", bound=Sender)
@@ -108,6 +109,11 @@ class Senders:
         """See `Sender.stop_waits`."""
         for sender in self._by_role.get(name, ()):
             sender.stop_waits()
+
+    def finish_uploads(self, deadline: Deadline, name: str | None = None) -> bool:
+        """See `Sender.finish_uploads`. Without the name of a role, this waits for all roles."""
+        senders = self._all() if name is None else self._by_role.get(name, [])
+        return all(sender.finish_uploads(deadline) for sender in senders)
 
     def is_caused_by_stop(self, name: str, error: BaseException) -> bool:
         """Return True if `stop_waits` explains the error with which a role's ``run()`` has ended."""

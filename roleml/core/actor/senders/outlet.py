@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import NamedTuple
+from functools import partial
+from typing import NamedTuple, TypeVar
 
 from roleml.core.actor.calls import Calls
 from roleml.core.actor.error_translation import at_caller, is_unreachable
@@ -12,11 +13,14 @@ from roleml.core.actor.starting import Starting
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.exceptions import CallerError, TaskResultTimeoutError
 from roleml.core.role.types import Message, as_message
+from roleml.messaging.codec import Body
 from roleml.messaging.envelope import NOT_STARTED, STOPPING, Kind, addressee_mark, remark_of
 from roleml.messaging.exceptions import CodecError, InvocationFailedError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox, roles_in_service
 from roleml.messaging.requests import Pending
 from roleml.messaging.transport import Absence
+
+T = TypeVar("T")
 
 
 class Outcome(Enum):
@@ -79,40 +83,46 @@ class Outlet:
         Raises:
             CallerError: it cannot be sent.
         """
-        try:
-            message = as_message(message)
-        except TypeError as error:
-            raise at_caller(CallerError(f"{where}: {error}")) from None
-        try:
-            return self._mailbox.copy_with_size(message)
-        except CodecError as error:
-            raise at_caller(CallerError(str(error))) from error
+        return _convert(self._mailbox.copy_with_size, message, where)
+
+    def encode(self, message: Message, where: str) -> Body:
+        """Return the body of a message, which shares its memory. Raises like `copy`."""
+        return _convert(self._mailbox.encode, message, where)
 
     def post(
-        self, members: list[RoleInstanceID], channel: str, message: Message, addressee: Identity | None = None
+        self,
+        members: list[RoleInstanceID],
+        channel: str,
+        message: Message,
+        addressee: Identity | None = None,
+        *,
+        needs_sender: bool = False,
     ) -> list[Pending]:
         """Call a task of each member, with one upload. The requests deliver all errors.
 
         A member in this actor gets a copy, since the message may be sent again. With an `addressee`, a
-        restarted member declines the task.
+        restarted member declines the task. For `needs_sender`, see `Envelope`.
         """
         mark = addressee_mark(*addressee) if addressee is not None and addressee.process else 0
         me = self.source.actor_name
+        post = partial(self._post, channel=channel, message=message, needs_sender=needs_sender)
         if all(member.actor_name != me for member in members):
-            return self._post(members, channel, message, mark)
+            return post(members, mark)
         remote = [member for member in members if member.actor_name != me]
-        tasks = dict(zip(remote, self._post(remote, channel, message, mark), strict=True))
-        return [tasks.get(member) or self._post([member], channel, message, 0)[0] for member in members]
+        tasks = dict(zip(remote, post(remote, mark), strict=True))
+        return [tasks.get(member) or post([member], 0)[0] for member in members]
 
     def _post(
-        self, members: list[RoleInstanceID], channel: str, message: Message, mark: int
+        self, members: list[RoleInstanceID], mark: int, *, channel: str, message: Message, needs_sender: bool
     ) -> list[Pending]:
         try:
             if members and members[0].actor_name == self.source.actor_name:
                 message, _ = self._mailbox.copy_with_size(message)
-            return self._mailbox.post(Kind.TASK, self.source, members, channel, message, addressee=mark)
+            return self._mailbox.post(
+                Kind.TASK, self.source, members, channel, message, addressee=mark, needs_sender=needs_sender
+            )
         except Exception as error:  # noqa: BLE001  # the thread that sends has nobody to tell
-            failed = [self._failed(member, channel, error) for member in members]
+            failed = [self.failed_task(member, channel, error) for member in members]
             for task in failed:
                 task.forsaken = self._mailbox.is_released(self.source.instance_name)
             return failed
@@ -179,12 +189,25 @@ class Outlet:
 
     def loss(self, member: RoleInstanceID, channel: str, text: str) -> TaskFailure:
         """Return a failure with a `HandlerError` whose `lost` is True."""
-        return self.failure_of(self._failed(member, channel, MsgConnectionError(text)))
+        return self.failure_of(self.failed_task(member, channel, MsgConnectionError(text)))
 
-    def _failed(self, member: RoleInstanceID, channel: str, error: Exception) -> Pending:
+    def failed_task(self, member: RoleInstanceID, channel: str, error: Exception) -> Pending:
+        """Return a task that was never sent, and has failed with this error."""
         task = Pending("", Kind.TASK, self.source, member, channel)
         task.fail(error)
         return task
+
+
+def _convert(convert: Callable[[Message], T], message: Message, where: str) -> T:
+    """Return ``convert(message)``. Raises CallerError if the message cannot be sent."""
+    try:
+        message = as_message(message)
+    except TypeError as error:
+        raise at_caller(CallerError(f"{where}: {error}")) from None
+    try:
+        return convert(message)
+    except CodecError as error:
+        raise at_caller(CallerError(str(error))) from error
 
 
 def is_answer(task: Pending) -> bool:

@@ -6,11 +6,12 @@ as if the whole model had been sent.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from roleml.core.actor.kept_payloads import REFERENCE, PayloadVersion, replace_payload
+from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.types import Message
@@ -48,6 +49,8 @@ def pass_changes_on(role: Role, kept: KeptModels) -> None:
 class ModelVersion(PayloadVersion):
     """The hash of a task's model, and the changes that lead to it unless the task has the whole model."""
 
+    #: A role keeps one model for each value of this, so that tests do not displace the one that it trains.
+    is_only_tested: bool
     digest: str
     #: They begin at the oldest model that the client may have. A cancelled call may have brought a later one.
     links: list[Link]
@@ -66,6 +69,9 @@ class ModelVersion(PayloadVersion):
             raise TypeError("a hash or a name is not a text")
         if type(self.containers) is not list or type(self.is_only_tested) is not bool:
             raise TypeError("its description of the model is invalid")
+
+    def slot(self, caller: RoleInstanceID) -> Hashable:
+        return self.is_only_tested
 
     def restore(self, role: Role, message: Message, kept: Body | None) -> tuple[Message, Body] | None:
         if MODEL in message.payloads:
