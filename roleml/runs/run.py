@@ -197,10 +197,17 @@ class Run:
         datetime.fromisoformat(content.get("began", ""))
         return Run(folder, **{name: content[name] for name in _saved_field_names() if name in content})
 
+    @property
+    def result_role(self) -> str | None:
+        """The role whose `run()` returns the result, if the run has `experiment.result`."""
+        role: str | None = value_at(self.settings, "experiment", "result")
+        return role
+
     def to_json(self) -> dict[str, Any]:
         """Return the content of `run.json`. Of a very large result, only the numbers are included."""
         content = {"format": FORMAT, **{name: plain(getattr(self, name)) for name in _saved_field_names()}}
-        if len(str(content["result"])) > _LONGEST_RESULT:  # such as a model; outcome.json has all of it
+        is_long = len(str(content["result"])) > _LONGEST_RESULT  # such as a model; outcome.json has all of it
+        if is_long and not self.result_role:
             numbers = {}
             if isinstance(self.result, Mapping):
                 numbers = {

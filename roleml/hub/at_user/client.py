@@ -25,7 +25,7 @@ from roleml.hub.common.login import user_login
 from roleml.hub.common.messages import HUB, HUB_ROLE, OPEN, Overview, RunChanges, RunView, from_mapping
 from roleml.hub.common.notices import LEAVING, listen_for_news, send_notice
 from roleml.hub.common.record import Line
-from roleml.hub.common.submission import Submission
+from roleml.hub.common.submission import FOR_EARLIER_VERSIONS, Submission
 from roleml.library.conductor.fleet import HUB_KEYS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.observers import OBSERVER_ROLE, new_session, owner_of
@@ -299,7 +299,8 @@ def _translate_hub_errors() -> Iterator[None]:
     try:
         yield
     except CallerError as error:
-        raise CommandError(str(error)) from error
+        advice = "; upgrade RoleML at the hub" if FOR_EARLIER_VERSIONS in str(error) else ""
+        raise CommandError(f"{error}{advice}") from error
     except ChannelNotFoundError as error:
         raise CommandError(f"{error}; the hub needs RoleML 1.0.0 or later for this") from error
     except HandlerError as error:

@@ -13,7 +13,7 @@ from roleml.runs.pages.charts import number
 from roleml.runs.paired_scores import PairedScores
 from roleml.runs.reading.reader import Run
 from roleml.runs.reading.result import Site
-from roleml.runs.report.result import result_of
+from roleml.runs.report.result import result_of, returned_by_role
 from roleml.runs.result_lines import caveat_lines, cost_lines, participation_lines, score_lines
 from roleml.runs.series_result import SeriesResult
 from roleml.shared.collections.nested import value_at
@@ -63,6 +63,9 @@ def report_lines(run: Run) -> list[str]:
         lines += [result.baselines.verdict, *result.baselines.lines()]
     if lines:
         lines.insert(0, arranged.title)
+    caption, values = returned_by_role(run) or ("", {})
+    if values:
+        lines.append(f"{caption}: {', '.join(f'{name} {value}' for name, value in values.items())}")
     return [*lines, *(f"warning: {text}" for text in _warnings(run))]
 
 

@@ -21,7 +21,7 @@ from roleml.runs.reading.scores import HIDDEN, is_hidden
 from roleml.runs.report.architecture import architecture_html
 from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, log_button, timeline
 from roleml.runs.report.forecasts import forecasts_html
-from roleml.runs.report.result import result_of
+from roleml.runs.report.result import result_of, returned_by_role
 from roleml.runs.report.summary import by_class, summary
 from roleml.runs.report.time_spent import slowest_first, time_spent_html, timeline_html
 from roleml.runs.statistics.page import body as statistics_html
@@ -79,6 +79,7 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
     parts = {
         "top": top,
         "summary": summary(run, result, live=live is not None),
+        "returned": _returned_html(run),
         "statistics": _section("Statistics", statistics_html(run.statistics.study) if run.statistics else ""),
         "baselines": _section("Local-only and federated training", _baselines_html(run)),
         "curves": _section("Curves", _curves_html(run, result.step)),
@@ -100,6 +101,13 @@ def _section(title: str, body: str) -> str:
     if not body:
         return ""
     return f"<h2>{escape(title)}</h2>\n{body}\n"
+
+
+def _returned_html(run: Run) -> str:
+    """Render the values that `run()` of a role has returned as the result, or "" for any other run."""
+    caption, values = returned_by_role(run) or ("", {})
+    rows = [[text(name), text(value)] for name, value in values.items()]
+    return _section(caption[:1].upper() + caption[1:], table(["name", "value"], rows) if rows else "")
 
 
 def _baselines_html(run: Run) -> str:

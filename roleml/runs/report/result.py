@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -18,6 +19,8 @@ from roleml.runs.run import BEST_SO_FAR
 _OF_MEAN_MODEL = "the mean model, "
 #: the relative difference of two means of the same numbers with 32 bits
 _TOLERANCE = 1e-5
+#: the number of characters that a report shows of each value that `run()` has returned
+_LONGEST_VALUE = 200
 #: the captions of numbers that are not measured on data
 _OTHER_CAPTIONS = {"epsilon": "privacy", "clip_norm": "privacy", DISTANCE: "between the clients' models"}
 
@@ -58,11 +61,24 @@ def result_of(run: Run) -> Result:
         for name, score in result.scores.numbers.items()
         if isinstance(score.value, float) and math.isfinite(score.value) and score.value != logged.get(name)
     }
-    groups["returned by the last command"] = Scores(only_returned)
+    if not returned_by_role(run):
+        groups["returned by the last command"] = Scores(only_returned)
     if result.last_step is None:
         return Result("Result", groups)
     last = "last" if run.state == "finished" else "latest"
     return Result(f"The {last} {progress.unit}: {result.last_step:.10g}", groups)
+
+
+def returned_by_role(run: Run) -> tuple[str, dict[str, str]] | None:
+    """Return a caption and the values as texts, by name, if `run()` of a role has returned the result."""
+    role = run.description and run.description.result_role
+    if not role or not isinstance(run.returned, Mapping):
+        return None
+    texts = {}
+    for name, value in run.returned.items():
+        text = f"{value:.6g}" if isinstance(value, float) else json.dumps(value, ensure_ascii=False)
+        texts[name] = text if len(text) <= _LONGEST_VALUE else f"{text[:_LONGEST_VALUE]}..."
+    return f"the result of {role}", texts
 
 
 def _group_by_dataset(run: Run, scores: Scores) -> dict[str, Scores]:
