@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 from roleml.core.builders.value_types import Field, Record, without_empty
 from roleml.experiments.lifecycle import begin_run
-from roleml.experiments.notebook import in_notebook
 from roleml.experiments.short_form.choices.option_errors import blaming_options
 from roleml.experiments.short_form.choices.options import STUDY, TRAINING
 from roleml.experiments.validation import validate
@@ -28,6 +27,7 @@ from roleml.runs.finding import find_folder
 from roleml.runs.report.page import write
 from roleml.runs.run import Run
 from roleml.runs.statistics.result import Statistics
+from roleml.shared.cli import in_notebook
 from roleml.shared.importing import importing_from
 from roleml.shared.named import Named, as_named, as_plain
 from roleml.shared.output import fitted, showing_progress

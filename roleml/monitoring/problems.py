@@ -99,7 +99,8 @@ def problems(survey: Survey) -> Iterator[Finding]:
                 "warning",
                 "roles",
                 f"{actor} does not have the role {role}, which has a backlog of {backlog}",
-                f"deploy the role again with the Conductor, or add it to the configuration of {actor}; "
+                "deploy the role again with the Conductor's 'attach FILE', which ends nothing, "
+                f"or add it to the configuration of {actor}; "
                 f"to delete the tasks, stop the actor, and run roleml broker forget --force {actor}",
             )
     yield from _failed_subscriptions(survey.reports)

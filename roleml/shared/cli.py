@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import inspect
 import io
+import logging
 import os
 import selectors
 import socket
@@ -22,6 +23,8 @@ from roleml.shared.printable import printable
 from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.tracebacks import with_frames
+
+logger = logging.getLogger("roleml.cli")
 
 _NOTHING = inspect.Parameter.empty
 
@@ -54,9 +57,11 @@ class RuntimeCLI(Runnable):
         self._commands = self._parser.add_subparsers(parser_class=_Parser, metavar="command", dest="command")
         self._funcs: dict[str, Callable[[argparse.Namespace, list[str]], Any]] = {}
         self._replaceable: set[str] = set()
-        self._essential: set[str] = set()
+        self._essential: dict[str, Callable[[BaseException], bool]] = {}
         #: the essential command that has failed
         self._blocked_by: str | None = None
+        #: a warning that is logged before each command, except `help` and the essential ones
+        self.reminder: str | None = None
         #: true once a command other than `help` has begun
         self.has_run_command = False
         #: true once :meth:`run` has begun, so that commands come from the input
@@ -74,7 +79,7 @@ class RuntimeCLI(Runnable):
         expand_arguments: bool = False,
         *,
         replaceable: bool = False,
-        essential: bool = False,
+        essential: bool | Callable[[BaseException], bool] = False,
     ) -> argparse.ArgumentParser:
         """Make ``func`` a command, and return its parser, for help texts and further arguments.
 
@@ -86,7 +91,8 @@ class RuntimeCLI(Runnable):
         Otherwise ``func`` is called with the namespace of the parser, and the list of unknown words.
 
         A later command of the same name can take the place of one that is ``replaceable``. If an
-        ``essential`` command fails, the others are refused until it succeeds.
+        ``essential`` command fails, the others are refused until it succeeds. If ``essential`` is a
+        function, it gets the error, and decides whether this failure counts.
 
         Raises:
             ValueError: a command of that name already exists.
@@ -99,7 +105,7 @@ class RuntimeCLI(Runnable):
         if replaceable:
             self._replaceable.add(name)
         if essential:
-            self._essential.add(name)
+            self._essential[name] = essential if callable(essential) else lambda _: True
         parser: argparse.ArgumentParser = self._commands.add_parser(
             name, prog=name, description=inspect.getdoc(func), help=_first_line(func)
         )
@@ -150,13 +156,16 @@ class RuntimeCLI(Runnable):
         self.has_run_command |= name != "help"
         outer = self._on_stop  # a command may execute others
         self._on_stop = set() if outer is None else outer
+        blocked_by = self._blocked_by
         if name in self._essential:
             self._blocked_by = None
+        elif self.reminder and name != "help":
+            logger.warning("%s", self.reminder)
         try:
             return self._funcs[name](namespace, rest)
-        except BaseException:
+        except BaseException as error:
             if name in self._essential:
-                self._blocked_by = name
+                self._blocked_by = name if self._essential[name](error) else blocked_by
             raise
         finally:
             self._on_stop = outer
@@ -265,6 +274,12 @@ class RuntimeCLI(Runnable):
                 if not piece:
                     return
                 yield piece
+
+
+def in_notebook() -> bool:
+    """Return True if this process is the kernel of a notebook."""
+    ipython = sys.modules.get("IPython")  # a notebook has loaded it
+    return ipython is not None and getattr(ipython.get_ipython(), "kernel", None) is not None
 
 
 def _lines_in(pieces: Iterable[bytes], encoding: str) -> Iterator[str]:

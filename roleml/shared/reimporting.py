@@ -10,6 +10,7 @@ it is for whoever holds it, such as a trained model, until the user reloads it.
 from __future__ import annotations
 
 import importlib
+import itertools
 import os
 import struct
 import sys
@@ -26,6 +27,9 @@ from roleml.shared.module_files import is_installed
 
 #: by the name and the file of a module: the file's time and size at the last import
 _versions: dict[tuple[str, str], object] = {}
+#: by the name of a module: the position of its last import among all imports and marks
+_positions: dict[str, int] = {}
+_position_counter = itertools.count(1)
 #: equal to no version of any file
 _EARLIER = "earlier"
 #: The attribute of a module's spec with its version. Two applications may hold two imports of one file.
@@ -58,6 +62,28 @@ def note_import(spec: ModuleSpec, *, by_run: bool = False, is_reload: bool = Fal
         delete_bytecode(spec.origin)
     _versions[spec.name, spec.origin] = vars(spec)[_VERSION] = version
     vars(spec)[_BY_RUN] = by_run
+    _positions[spec.name] = mark_imports()
+
+
+def mark_imports() -> int:
+    """Return a number that separates the imports so far from all later ones."""
+    return next(_position_counter)
+
+
+def is_imported_after(name: str, mark: int) -> bool:
+    """Return True if a module is known to have been imported after a call of `mark_imports`."""
+    return _positions.get(name, 0) > mark
+
+
+def user_sources() -> dict[str, ModuleType]:
+    """Return the imported Python files by name, without the program, RoleML and installed packages."""
+    sources = {}
+    for name, module in list(sys.modules.items()):
+        file = _file_of(module) or ""
+        is_exempt = name.partition(".")[0] in ("__main__", "__mp_main__", "roleml")
+        if file.endswith(".py") and not is_exempt and not is_installed(file):
+            sources[name] = module
+    return sources
 
 
 def changed_files(modules: Mapping[str, ModuleType]) -> list[str]:

@@ -153,7 +153,7 @@ def test_a_device_that_restarted_without_its_roles_is_a_problem(
         assert main([command, "--broker", url, *management, "--strict"]) == 1
         text = " ".join(capsys.readouterr().out.split())
         assert f"{sign} client1 does not have the role trainer, which has a backlog of 1 task" in text
-    assert "deploy the role again" in text
+    assert "deploy the role again with the Conductor's 'attach FILE'" in text
     assert "start actor" not in text
 
 

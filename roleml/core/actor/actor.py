@@ -669,6 +669,7 @@ class Actor(BaseActor):
 
     def start(self) -> None:
         with self.management_lock:  # stop() runs before or after this, not in between
+            self.native_role.mark_own_imports()
             super().start()
             self.native_role.begin()
 
@@ -677,6 +678,23 @@ class Actor(BaseActor):
         if wait_s:
             await_handlers(self, Deadline(wait_s))
         return self._parts.failures.report()
+
+    def _end_deployed_role(self, name: str) -> list[str]:
+        """Work like `discard_role`, and return a sentence for each element that could not be written.
+
+        With such an element, the role's checkpoint stays, since it may be the only copy of a model.
+        """
+        elements = [self._parts.elements.find(name, each) for each in type(self.roles[name]).elements]
+        self._mailbox.cancel_tasks_of(name)
+        self.stop_role(name)
+        failures = [
+            f"element {self.profile.name}/{each.name} is not saved: {each.save_failure}"
+            for each in elements
+            if each is not None and each.save_failure
+        ]
+        if not (failures and self._parts.checkpoints.hand_over(name)):
+            self._parts.checkpoints.forget(name)
+        return failures
 
     def _before_stop(self) -> None:
         self.native_role.end()
@@ -692,6 +710,11 @@ def count_as_killed(actor: BaseActor) -> None:
 def mailbox_of(actor: BaseActor) -> Mailbox:
     """Return the mailbox of an actor, through which recorders reach its account and those of others."""
     return actor._mailbox
+
+
+def guard_runs(actor: BaseActor, may_begin: Callable[[str], bool]) -> None:
+    """Call ``may_begin(role)`` in the thread of each ``run()``, which is left out on False. It may block."""
+    actor._parts.runnables.may_begin = may_begin
 
 
 def is_simulated(role: Role) -> bool:

@@ -254,6 +254,18 @@ class Checkpoints:
                 del content["roles"][name]
                 self._write(self.path, content)
 
+    def hand_over(self, name: str) -> bool:
+        """Leave the checkpoint of a removed role to the next role of its name. False if there is none."""
+        self._once.forget(name)
+        with self._lock:
+            if self.path is None or name not in self._kept:
+                return False
+            content = _read_content(self.path, self._actor, self._codec)
+            self._waiting[name] = content["roles"][name]
+            self._random = content["random"]
+        self._once.restore(content["roles"][name]["answers"])
+        return True
+
     def has_done(self, task: TaskName) -> bool:
         """Tell whether `serve` would return an earlier value for a task."""
         return self._once.has_done(task)

@@ -2,10 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import hashlib
+from collections.abc import Iterable, Mapping
+from datetime import date
 from functools import partial
+from typing import TypedDict
 
 from roleml.core.context import Relationships, RoleInstanceID
+
+
+class DeploymentState(TypedDict):
+    """An actor's answer to `describe-deployment`."""
+
+    #: the names of all its roles
+    hosted: list[str]
+    #: the `fingerprint` of each role that a manager has assigned
+    fingerprints: dict[str, str]
+    #: the names under which a new role would continue from the checkpoint
+    saved: list[str]
+    #: True if this process has received a part of its deployment from the caller
+    is_deployed: bool
+
+
+def fingerprint(spec: object) -> str:
+    """Return a checksum of a role's configuration. Of objects that YAML cannot hold, only the type counts."""
+    return hashlib.sha256(repr(_canonical(spec)).encode()).hexdigest()
+
+
+def _canonical(value: object) -> object:
+    if isinstance(value, Mapping):
+        return {key: _canonical(value[key]) for key in sorted(value, key=repr)}
+    if isinstance(value, set | frozenset):
+        return sorted(repr(_canonical(each)) for each in value)
+    if isinstance(value, list | tuple):
+        return [_canonical(each) for each in value]
+    return value if isinstance(value, str | bytes | int | float | date | None) else type(value)
 
 
 class Deployed:
@@ -14,7 +45,10 @@ class Deployed:
     def __init__(self, me: str, relationships: Relationships) -> None:
         self._me = me
         self._relationships = relationships
-        self.roles: list[str] = []
+        #: the fingerprints of the roles by name, in the order assigned
+        self.roles: dict[str, str] = {}
+        #: the managers that have sent contacts, relationships or roles
+        self.managers: set[RoleInstanceID] = set()
         #: who changed a relationship, and how to undo it; guarded by the lock of the relationships
         self._changes: list[tuple[RoleInstanceID, partial[None]]] = []
 
@@ -24,6 +58,7 @@ class Deployed:
     def add_members(self, caller: RoleInstanceID, name: str, members: Iterable[RoleInstanceID]) -> None:
         """Add members to a relationship, and remember those that are new."""
         members = list(members)
+        self.managers.add(caller)
         with self._relationships:
             known = self._relationships.optional_members(name)
             self._relationships.add_to_relationship(name, *members)
@@ -45,6 +80,7 @@ class Deployed:
 
     def link(self, caller: RoleInstanceID, alias: str, original: str) -> None:
         """Make `alias` another name of a relationship, and remember it if it is new."""
+        self.managers.add(caller)
         with self._relationships:
             known = alias in self._relationships.names_of(original)
             self._relationships.link_relationship(alias, original)

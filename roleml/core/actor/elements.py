@@ -61,6 +61,9 @@ class ElementInstance(Generic[T]):
         TypeError: the declaration asks for a type check, and the implementation's class or object fails it.
     """
 
+    #: the reason why the object could not be written to its destination at the end of its role
+    save_failure: str | None = None
+
     def __init__(
         self,
         role_name: str,
@@ -486,6 +489,7 @@ class Elements:
         if instance.saves_at_end:
             with stop_limit.paused():
                 failure = self._attempt("serialized", instance, instance.serialize)
+            instance.save_failure = failure
             with self._lock:
                 self._unwritten.pop(instance.name, None)
                 self._unwritten |= {instance.name: failure} if failure else {}

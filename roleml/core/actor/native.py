@@ -8,9 +8,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from roleml.core.actor.deployed import Deployed
+from roleml.core.actor.deployed import Deployed, DeploymentState, fingerprint
 from roleml.core.actor.failures import FailureReport
 from roleml.core.actor.log_forwarding import LogBuffer, tap
 from roleml.core.actor.status import RoleStatusManager
@@ -23,7 +23,12 @@ from roleml.core.role.helpers import require_relationship
 from roleml.core.status import Status, StatusControl, StatusError
 from roleml.messaging.stats import Sent
 from roleml.shared.clock import shared_clock
+from roleml.shared.reimporting import mark_imports
+from roleml.shared.user_modules import ModuleState, describe_modules, drop_edited_modules
 from roleml.shared.waiting import is_clock_virtual
+
+if TYPE_CHECKING:
+    from roleml.core.actor.parts import Parts
 
 logger = logging.getLogger("roleml.actor.native")
 
@@ -38,6 +43,7 @@ class _ManagedActor(Protocol):
 
     passes_on_log: bool
     role_status_manager: RoleStatusManager
+    _parts: Parts
 
     @property
     def roles(self) -> Mapping[str, Role]: ...
@@ -51,7 +57,7 @@ class _ManagedActor(Protocol):
         self, timeout_s: float | None, others: Iterable[RoleInstanceID], *, deployed: bool
     ) -> None: ...
     def stop_role(self, name: str) -> None: ...
-    def discard_role(self, name: str) -> None: ...
+    def _end_deployed_role(self, name: str) -> list[str]: ...
     def _forget_member(self, member: RoleInstanceID) -> None: ...
     def _report_failures(self, wait_s: float) -> FailureReport: ...
 
@@ -74,6 +80,8 @@ class NativeRole(Role):
         self._cancel_heartbeat: Callable[[], None] | None = None
         self._alive = False
         self._log: LogBuffer | None = None
+        #: separates the imports of the actor's own roles and program from those of deployments
+        self._import_mark = 0
 
     @property
     def _actor(self) -> _ManagedActor:
@@ -87,6 +95,10 @@ class NativeRole(Role):
         """Save nothing: this role has no state that outlives its process."""
 
     def load_state_dict(self, state_dict: None) -> None: ...
+
+    def mark_own_imports(self) -> None:
+        """Exempt the modules so far from reloads, before a manager can deploy any role."""
+        self._import_mark = mark_imports()
 
     def begin(self) -> None:
         """Start to report changes and to send heartbeats, now that the actor runs."""
@@ -147,7 +159,8 @@ class NativeRole(Role):
 
     @_managers_only
     @Service(expand=True)
-    def update_contacts(self, _: RoleInstanceID, contacts: Mapping[str, str]) -> None:
+    def update_contacts(self, caller: RoleInstanceID, contacts: Mapping[str, str]) -> None:
+        self._deployed.managers.add(caller)
         for name, address in contacts.items():
             self.ctx.contacts.add_contact(ActorProfile(name, address))
 
@@ -212,10 +225,12 @@ class NativeRole(Role):
 
     @_managers_only
     @Task(expand=True, self_contained=True)
-    def assign_role(self, _: RoleInstanceID, name: str, spec: Any) -> None:
+    def assign_role(self, caller: RoleInstanceID, name: str, spec: Any) -> None:
         self._refuse_for_myself(name)
+        checksum = fingerprint(spec)
         cls = self._actor.install_role(name, spec)
-        self._deployed.roles.append(name)
+        self._deployed.roles[name] = checksum
+        self._deployed.managers.add(caller)
         self._report(self.role_assigned, name=name, cls=cls.__name__)
 
     @_managers_only
@@ -223,8 +238,7 @@ class NativeRole(Role):
     def terminate_role(self, _: RoleInstanceID, name: str) -> None:
         self._refuse_for_myself(name)
         self._actor.stop_role(name)
-        if name in self._deployed.roles:
-            self._deployed.roles.remove(name)
+        self._deployed.roles.pop(name, None)
         self._report(self.role_removed, name=name)
 
     @_managers_only
@@ -235,15 +249,58 @@ class NativeRole(Role):
 
     @_managers_only
     @Task(expand=True, self_contained=True)
-    def end_deployment(self, caller: RoleInstanceID) -> None:
-        """Remove the roles and relationships that managers have deployed, and what these roles have saved."""
-        for name in reversed(self._deployed.roles):
-            if name in self._actor.roles:
-                self._actor.discard_role(name)
-                self._report(self.role_removed, name=name)
+    def end_deployment(self, caller: RoleInstanceID) -> list[str]:
+        """Remove the roles and relationships that managers have deployed, and what these roles have saved.
+
+        Return a sentence for each element that could not be written to its destination. If its role has a
+        checkpoint, that stays, and this task fails in the end: the next role would continue from it unasked.
+        """
+        names = [name for name in reversed(list(self._deployed.roles)) if name in self._actor.roles]
+        failures = []
+        for name in names:
+            failures += self._actor._end_deployed_role(name)
+            self._report(self.role_removed, name=name)
         self._deployed.undo_relationships(caller)
         self._deployed.roles.clear()
+        self._deployed.managers.clear()
         self._actor.wait_for_members(None, (), deployed=True)
+        if saved := [name for name in names if name in self._actor._parts.checkpoints.waiting]:
+            raise OSError(
+                f"{'; '.join(failures)}. The checkpoint of {', '.join(saved)} stays. To write the element, "
+                "fix its destination, deploy the same roles again, and then end them"
+            )
+        return failures
+
+    @_managers_only
+    @Service(expand=True)
+    def describe_deployment(self, caller: RoleInstanceID) -> DeploymentState:
+        """Return the roles that this actor runs, and those that its checkpoint waits for."""
+        hosted = list(self._actor.roles)
+        return {
+            "hosted": hosted,
+            "fingerprints": {name: it for name, it in self._deployed.roles.copy().items() if name in hosted},
+            "saved": list(self._actor._parts.checkpoints.waiting),
+            "is_deployed": caller in self._deployed.managers,
+        }
+
+    @_managers_only
+    @Service(expand=True)
+    def forget_saved_role(self, _: RoleInstanceID, name: str) -> None:
+        """Delete the checkpoint of a role that has not started in this process, if there is one."""
+        if name in self._actor._parts.checkpoints.waiting:
+            self._actor._parts.checkpoints.forget(name)
+
+    @_managers_only
+    @Service(expand=True)
+    def get_modules(self, _: RoleInstanceID) -> dict[str, ModuleState]:
+        """Return the state of the user's modules that this process has imported."""
+        return describe_modules(self._import_mark)
+
+    @_managers_only
+    @Service(expand=True)
+    def reload_modules(self, _: RoleInstanceID) -> None:
+        """Let the next roles use the edited modules, except those that the actor imported at its start."""
+        drop_edited_modules(self._import_mark)
 
     @_managers_only
     @Task(expand=True, self_contained=True)

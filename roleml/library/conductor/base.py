@@ -11,22 +11,29 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from roleml.core.actor.native import NATIVE_ROLE_NAME
+from roleml.core.builders.errors import ConfigError, Problems
 from roleml.core.context import ActorProfile, RoleInstanceID
 from roleml.core.role.base import MAX_KEY_BYTES, Role
 from roleml.core.role.channels import MemberChange, MemberHandler
-from roleml.core.role.exceptions import HandlerError, RoleInteractionError
+from roleml.core.role.exceptions import ChannelNotFoundError, HandlerError, RoleInteractionError
 from roleml.core.role.types import TaskInvocation
-from roleml.library.conductor.deployment import Deployment, DeploymentError
-from roleml.library.conductor.expansion import expand
+from roleml.library.conductor.deployment import AbsentError, Deployment, DeploymentError
+from roleml.library.conductor.expansion import expand, needs_expansion
+from roleml.library.conductor.helpers import is_random
+from roleml.library.conductor.leftovers import Leftovers
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
 from roleml.shared.added import Added
-from roleml.shared.cli import CommandLineError, RuntimeCLI
+from roleml.shared.cli import CommandLineError, RuntimeCLI, in_notebook
+from roleml.shared.collections.nested import value_at
 from roleml.shared.interfaces import Runnable
 from roleml.shared.printable import encodable, printable
 from roleml.shared.signals import signal_own_process
+
+if TYPE_CHECKING:
+    from roleml.shared.yaml_files import Marks
 
 #: The relationship that lists the native roles of all actors that the Conductor has deployed to.
 DEPLOYED = "deployed"
@@ -37,7 +44,8 @@ FOLLOWED_S = 5.0
 class Conductor(Role, Runnable):
     """A role that reads commands from the standard input. At the end of the input, the whole actor stops.
 
-    If the input is not a terminal, the first command that fails ends it, and the exit code is 1.
+    If the input is not a terminal, the first command that fails ends it, and the exit code is 1. In a
+    notebook, it reads no input.
 
     The command ``configure`` deploys roles to the other actors. These must be running already, and have this
     role (usually ``conductor/conductor``) in their relationship ``manager``. Subclasses add commands::
@@ -51,7 +59,7 @@ class Conductor(Role, Runnable):
                 return self.call_task("coordinator", "run", args={"num_rounds": num_rounds}).result()
 
     If the process of an actor ends and is started again, the Conductor deploys its roles and relationships
-    again.
+    again. If the Conductor itself was restarted, the command ``attach`` takes over the running deployment.
 
     Args:
         name: the text of the prompt.
@@ -67,12 +75,21 @@ class Conductor(Role, Runnable):
     """The bytes that this role has fetched only to measure them. A run's `bytes_sent` leaves them out."""
     await_restart: Added[Callable[[str], bool] | None] = Added(None)
     """In a simulation, waits for a crashed actor. Returns False if it will not continue from a checkpoint."""
+    checks_actors = Added(True)
+    """True if `deploy` warns of old code, checkpoints and an unused seed. False in a simulation or a hub."""
 
     def __init__(self, name: str = "RoleML", *, commands: Sequence[str] = ()) -> None:
         super().__init__()
         self.__commands = tuple(commands)
         self.cli = RuntimeCLI(name)
-        self._deployed: RunSpec = {}
+        #: the deployment that restarted actors get again
+        self.__deployment: Deployment | None = None
+        self.__deployed_file: str | None = None
+        #: the options of the running command, which must pass a subclass's `deploy(spec)`
+        self.__leftovers = Leftovers()
+        self.__is_attaching = False
+        #: whether the last `configure` may have changed an actor
+        self.__has_changed_actors = False
         #: the actors of the last deployment, even if it failed
         self._used: set[str] = set()
         #: held during a deployment
@@ -84,16 +101,17 @@ class Conductor(Role, Runnable):
         #: whether `run` reads commands from the standard input; otherwise, use `cli.execute`
         self.takes_input = not commands
         self.cli.on_eof = self._leave
-        self.cli.add_command("configure", self.configure, expand_arguments=True, essential=True)
+        self.cli.add_command("configure", self.configure, expand_arguments=True, essential=self.__is_blocking)
+        self.cli.add_command("attach", self.__attach, expand_arguments=True, replaceable=True)
         call = self.cli.add_command("call", self._call_task, replaceable=True)
         call.add_argument("target", help="a relationship, or actor/role")
-        call.add_argument("channel", help="the name of the task")
+        call.add_argument("channel", help="the name of the task or service")
         call.add_argument("arguments", nargs="*", metavar="NAME=VALUE")
 
     def run(self) -> None:
         self.take_charge()
         self.__execute_commands()
-        if self.takes_input:
+        if self.takes_input and (self.cli.lines is not None or not in_notebook()):
             self.cli.ends_at_failure = self.cli.lines is None and not sys.stdin.isatty()
             self.cli.run()
 
@@ -115,12 +133,17 @@ class Conductor(Role, Runnable):
         """Make this role a manager of its own actor."""
         self.ctx.relationships.add_to_relationship("manager", self.id)
 
-    def configure(self, config_file: str, path: str | None = None) -> RunSpec:
+    def configure(
+        self, config_file: str, path: str | None = None, *, reload: bool = False, fresh: bool = False
+    ) -> RunSpec:
         """Deploy the configuration in a file.
 
         A relative path starts at the actor's working directory. A template is expanded first, and the outcome
         is written to ``run-<time>.yaml`` in the folder ``path``, by default beside the template: deploying
         that file again does the same. What was deployed is returned.
+
+        With ``reload``, the actors import edited modules again. With ``fresh``, no role continues from the
+        checkpoint of a restarted actor.
 
         Raises:
             FileNotFoundError, YAMLError: see `roleml.shared.yaml_files.load_yaml`.
@@ -128,28 +151,69 @@ class Conductor(Role, Runnable):
             AbsentError: not all actors are there; nothing was changed.
             DeploymentError: a step failed; the error says what was done before.
         """
+        self.__has_changed_actors = False
+        config, marks = self.__load(config_file)
+        spec = self.__expand(config, marks)
+        if spec is not config:
+            workdir = Path(self.ctx.workdir)
+            self._write(spec, (workdir / config_file).parent if path is None else workdir / path)
+        return self.__deploy_with(spec, Leftovers(config_file, reload, fresh), is_attaching=False)
+
+    def __attach(self, config_file: str) -> None:
+        """Take over a running deployment: deploy only what its actors lack, and end nothing."""
+        config, marks = self.__load(config_file)
+        spec = self.__expand(config, marks)
+        if spec is not config and is_random(config.get("roles")):
+            problems = Problems(marks)
+            text = "random templates would get new values; attach the run-<time>.yaml that 'configure' saved"
+            problems.add(("roles",), text)
+            problems.raise_if_any()
+        self.__deploy_with(spec, Leftovers(config_file), is_attaching=True)
+
+    def __load(self, config_file: str) -> tuple[Any, Marks]:
         from roleml.shared.yaml_files import load_yaml_with_marks  # PyYAML is only needed here
 
-        file = Path(self.ctx.workdir) / config_file
-        config, marks = load_yaml_with_marks(file)
-        if isinstance(config, Mapping) and config.get("fixed") is True:
-            validate_run_spec(config, marks, conductor=self.profile.name)
-            return self.deploy(cast("RunSpec", config))
-        validate_run_spec_template(config, marks)
-        spec = expand(config, self.profile.name)
-        validate_run_spec(spec, marks, conductor=self.profile.name)
-        self._write(spec, file.parent if path is None else Path(self.ctx.workdir) / path)
-        return self.deploy(spec)
+        return load_yaml_with_marks(Path(self.ctx.workdir) / config_file)
+
+    def __expand(self, config: Any, marks: Marks | None = None) -> RunSpec:
+        """Validate a configuration. Return it if it is fixed, and else its expansion."""
+        if not (isinstance(config, Mapping) and config.get("fixed") is True):
+            validate_run_spec_template(config, marks)
+            config = expand(config, self.profile.name)
+        validate_run_spec(config, marks, conductor=self.profile.name)
+        return cast("RunSpec", config)
+
+    def __deploy_with(self, spec: RunSpec, leftovers: Leftovers, *, is_attaching: bool) -> RunSpec:
+        self.__leftovers, self.__is_attaching = leftovers, is_attaching
+        try:
+            return self.deploy(spec)
+        finally:
+            self.__leftovers, self.__is_attaching = Leftovers(), False
+
+    def __is_blocking(self, error: BaseException) -> bool:
+        """Return True if a failed `configure` has changed something. If not, remind of what is deployed."""
+        if self.__has_changed_actors and not isinstance(error, CommandLineError):
+            return True
+        deployed = self.__deployed_file or "any earlier configuration"
+        self.cli.reminder = f"the last 'configure' failed, so {deployed} is still deployed"
+        return False
 
     def _call_task(self, words: argparse.Namespace, unknown: list[str]) -> Any:
-        """Call a task and wait for its result, as in: call coordinator run num_rounds=20"""
+        """Call a task or a service and wait for its result, as in: call coordinator run num_rounds=20"""
         from roleml.shared.yaml_files import named_values
 
         if unknown:
             raise CommandLineError(f"call: unrecognized arguments: {' '.join(unknown)}; write NAME=VALUE")
         target = RoleInstanceID.of(words.target) if "/" in words.target else words.target
         key = self.key_of(" ".join([words.target, words.channel, *words.arguments]))
-        result = self._result_of(target, words.channel, named_values(words.arguments), key)
+        args = named_values(words.arguments)
+        try:
+            result = self._result_of(target, words.channel, args, key)
+        except ChannelNotFoundError as no_task:
+            try:
+                result = self.call(target, words.channel, args)
+            except ChannelNotFoundError as no_service:
+                raise ChannelNotFoundError(f"{no_task}\n{no_service}") from None
         if (self.takes_input or self.cli.reads_input) and result is not None:
             answer = encodable(printable(str(result), indent=""), sys.stdout)
             print(answer)  # noqa: T201  # the answer to the command
@@ -202,24 +266,62 @@ class Conductor(Role, Runnable):
         task.add_done_callback(lambda _: remove())  # its result may be a whole model
 
     def deploy(self, spec: RunSpec) -> RunSpec:
-        """Deploy a reproducible configuration instead of the last one, and return it.
+        """Deploy a configuration instead of the last one, and return it with its patterns expanded.
 
-        Raises the same errors as `Deployment.run`.
+        The commands ``configure`` and ``attach`` call this. It raises the same errors as `configure`.
         """
+        if needs_expansion(spec, self.profile.name):
+            spec = self.__expand(spec)
+        leftovers = self.__leftovers if Conductor.checks_actors.of(self) else None
+        if leftovers is not None and not self.__is_attaching:
+            self.__warn_of_seed(spec)
         for profile in spec.get("profiles") or ():
             self.ctx.contacts.add_contact(ActorProfile(profile["name"], profile.get("address") or ""))
         others = [RoleInstanceID(each["name"], NATIVE_ROLE_NAME) for each in spec.get("profiles") or ()]
         with self._deploying:
-            deployment = Deployment(self, spec)
+            deployment = Deployment(self, spec, leftovers)
             self._follow_actors(others)  # first, so that a restart during the deployment is noticed
             names = {each.actor_name for each in others}
-            try:
-                deployment.run(self._used)
-            except DeploymentError:  # the last deployment has ended, so a restarted actor must not get it
-                self._deployed, self._used = {}, names
-                raise
-            self._deployed, self._used = spec, names
+            if self.__is_attaching:
+                self.__take_over(deployment, names)
+            else:
+                self.__replace(deployment, names)
         return spec
+
+    def __replace(self, deployment: Deployment, actors: set[str]) -> None:
+        self.__has_changed_actors = True
+        try:
+            deployment.run(self._used)
+        except AbsentError:
+            self.__has_changed_actors = False
+            raise
+        except DeploymentError:  # the last deployment has ended, so a restarted actor must not get it
+            self.__adopt(None, actors)
+            raise
+        self.__adopt(deployment, actors)
+
+    def __take_over(self, deployment: Deployment, actors: set[str]) -> None:
+        try:
+            deployment.attach()
+        except DeploymentError:  # the run goes on, and its actors may still be restarted
+            self.__adopt(deployment, self._used | actors)
+            raise
+        self.__adopt(deployment, self._used | actors)
+
+    def __adopt(self, deployment: Deployment | None, actors: set[str]) -> None:
+        self.__deployment = deployment
+        self.__deployed_file = self.__leftovers.file
+        self._used = actors
+        self.cli.reminder = None
+
+    def __warn_of_seed(self, spec: RunSpec) -> None:
+        for path in (("experiment", "seed"), ("experiment", "actor", "seed")):
+            if value_at(spec, *path) not in (None, -1):
+                self.logger.warning(
+                    "%s has no effect on a deployment. It holds in 'roleml simulate' and 'roleml submit'; "
+                    "here, set 'seed' in each actor's own file",
+                    ".".join(path),
+                )
 
     def _follow_actors(self, others: list[RoleInstanceID]) -> None:
         """Follow the presence of actors. This begins in the background, for all of them at once."""
@@ -233,8 +335,8 @@ class Conductor(Role, Runnable):
         """Deploy again to an actor that was restarted."""
         try:
             with self._deploying:
-                repeated = Deployment(self, self._deployed).repeat(member.actor_name)
-        except (DeploymentError, HandlerError) as error:  # the actor is offline again, and may return later
+                repeated = self.__deployment is not None and self.__deployment.repeat(member.actor_name)
+        except (ConfigError, DeploymentError, RoleInteractionError) as error:  # it may return later
             self.logger.warning("cannot deploy the roles of %s again: %s", member.actor_name, error)
         else:
             if repeated:

@@ -4,22 +4,27 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from roleml.core.actor.actor import BaseActor
+from roleml.core.actor.deployed import DeploymentState, fingerprint
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.actor.starting import WAIT_KEY, listeners_by_actor
+from roleml.core.builders.errors import Problems
 from roleml.core.context import RoleInstanceID, are_instance_ids, parse_instances
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import (
     CallerError,
     ChannelNotFoundError,
+    HandlerError,
     RoleInteractionError,
     TaskResultTimeoutError,
 )
+from roleml.library.conductor.leftovers import Leftovers, warn_of_unasked
 from roleml.library.conductor.types import RunSpec
 from roleml.names import with_released_names
 from roleml.shared.collections.nested import value_at
@@ -70,18 +75,26 @@ class DeploymentError(RoleMLError, RuntimeError):
 
 
 class Deployment:
-    """Deployment of one run configuration. ``role`` calls the native roles, as a manager of all actors."""
+    """Deployment of one run configuration. ``role`` calls the native roles, as a manager of all actors.
 
-    def __init__(self, role: Role, spec: RunSpec) -> None:
+    Without ``leftovers``, the actors are not asked for old code and old checkpoints.
+    """
+
+    def __init__(self, role: Role, spec: RunSpec, leftovers: Leftovers | None = None) -> None:
         self._role = role
+        self._leftovers = leftovers
         self._spec = spec
         self._me = role.profile.name
         self._addresses = {each["name"]: each.get("address", "") for each in spec.get("profiles") or ()}
         self._lock = threading.Lock()
         self._done: dict[str, list[str]] = {}
         self._failures: list[tuple[str, str, Exception]] = []
-        #: on a repeated deployment: the roles that the actor still hosts
-        self._hosted: set[str] = set()
+        self._first = list(dict.fromkeys([self._me, *(spec.get("deployment_order") or ())]))
+        self._rest = [name for name in self._addresses if name not in self._first]
+        #: the state of each online actor, if only the missing parts are deployed
+        self._states: dict[str, DeploymentState] = {}
+        #: the actors that `attach` has not yet completed, as they were offline
+        self._pending: set[str] = set()
         self._wait_s = shared_wait_s(spec)
         self._listeners = {} if self._wait_s is None else listeners_in(spec)
 
@@ -95,19 +108,74 @@ class Deployment:
             DeploymentError: a step failed. Deployments that were already running on other actors are
                 completed.
         """
-        names = [profile["name"] for profile in self._spec.get("profiles") or ()]
-        first = dict.fromkeys([self._me, *(self._spec.get("deployment_order") or ())])
-        rest = [name for name in names if name not in first]
-        used = self._check_present([*first, *rest])
-        self._end_on_former(set(former).difference(first, rest))
+        actors = [*self._first, *self._rest]
+        used = self._check_present(actors)
+        self._end_on_former(set(former).difference(actors))
         self._at_once(self._end_last, used)
         self._raise_if_failed()
-        for actor in first:
-            self._deploy(actor)
-            self._raise_if_failed()
-        self._at_once(self._deploy, rest)
-        self._raise_if_failed()
+        has_deleted_checkpoints = self._prepare(actors)
+        try:
+            self._deploy_in_order(actors)
+            if has_deleted_checkpoints:  # the broker may hold tasks of their run, which only a role can end
+                logger.info("deploying once more, to drop the tasks of the old run")
+                self._at_once(self._end_last, actors)
+                self._deploy_in_order(actors)
+        finally:  # old code may be the cause of a failure
+            self._check_code(actors)
         logger.info("deploy completed")
+
+    def _prepare(self, actors: Sequence[str]) -> bool:
+        """Reload modules, and delete checkpoints or warn of them. Return True if any were deleted."""
+        if self._leftovers is None:
+            return False
+        if self._leftovers.reload:
+            self._ask_all(actors, "reload-modules", "to reload modules")
+        states = self._ask_all(actors, "describe-deployment", "for old checkpoints and unsaved models")
+        if not self._leftovers.fresh:
+            self._warn_of_checkpoints(states)
+            return False
+        saved = [(actor, name) for actor in states for name in self._saved_roles(actor, states[actor])]
+        for actor, name in saved:
+            forget = partial(self._role.call, _native(actor), "forget-saved-role", args={"name": name})
+            self._attempt(actor, f"deleting the checkpoint of '{name}'", forget)
+        self._raise_if_failed()
+        return bool(saved)
+
+    def _saved_roles(self, actor: str, state: DeploymentState) -> list[str]:
+        return [name for name in self._assignments(actor) if name in state["saved"]]
+
+    def _warn_of_checkpoints(self, states: Mapping[str, DeploymentState]) -> None:
+        if self._leftovers is not None:
+            for actor in sorted(states):
+                self._leftovers.warn_of_checkpoints(actor, self._saved_roles(actor, states[actor]))
+
+    def _check_code(self, actors: Iterable[str]) -> None:
+        if self._leftovers is not None:
+            self._leftovers.warn_of_old_code(self._ask_all(actors, "get-modules", "for edited modules"))
+
+    def _ask_all(self, actors: Iterable[str], channel: str, question: str) -> dict[str, Any]:
+        """Return the answers of the actors' native roles to a service. Warn of those that give none."""
+        answers: dict[str, Any] = {}
+        too_old: list[str] = []
+
+        def ask(actor: str) -> None:
+            try:
+                answers[actor] = self._role.call(_native(actor), channel)
+            except ChannelNotFoundError:
+                too_old.append(actor)
+            except RoleInteractionError as error:
+                logger.warning("cannot ask %s %s: %s", actor, question, error)
+
+        self._at_once(ask, actors)
+        warn_of_unasked(too_old, question)
+        return answers
+
+    def _deploy_in_order(self, actors: Collection[str]) -> None:
+        for actor in self._first:
+            if actor in actors:
+                self._deploy(actor)
+        self._at_once(self._deploy, [actor for actor in self._rest if actor in actors])
+        self._raise_if_failed()
 
     def _end_on_former(self, actors: Iterable[str]) -> None:
         """End the last deployment to actors that are not part of this one. Skip those that are offline."""
@@ -126,26 +194,95 @@ class Deployment:
             logger.warning("%s: %s failed: %s", actor, step, error)
         self._failures.clear()
 
-    def repeat(self, actor: str) -> bool:
-        """Deploy again to an actor if its process is new and lacks its roles. Else return False.
+    def attach(self) -> None:
+        """Deploy what the online actors lack, and end nothing. `repeat` completes the others later.
 
         Raises:
+            ConfigError: an actor runs other roles than the configuration has for it; nothing was changed.
             DeploymentError: a step failed.
         """
-        wanted = (self._spec.get("roles") or {}).get(actor, {})
-        self._hosted = {name for name in wanted if self._hosts(actor, name)}
-        if len(self._hosted) == len(wanted):
+        self._pending = {*self._first, *self._rest}
+        self._complete_pending()
+        logger.info("attach completed")
+
+    def repeat(self, actor: str) -> bool:
+        """Deploy again to an actor if its process is new and lacks its part. Else return False.
+
+        Raises the same errors as `attach`, and HandlerError if the actor is offline.
+        """
+        self._failures, self._done = [], {}
+        if actor in self._pending:
+            return actor in self._complete_pending()
+        self._states = {}
+        if not any(self._steps(actor)):
             return False
-        self._deploy(actor)
-        self._raise_if_failed()
+        self._states[actor] = self._ask_for_state(actor)
+        if not self._lacks_something(actor):
+            return False
+        self._deploy_in_order([actor])
+        self._check_code([actor])
         return True
 
-    def _hosts(self, actor: str, name: str) -> bool:
+    def _complete_pending(self) -> list[str]:
+        """Deploy to the actors that lack a part, and return them. Then add them to running relationships."""
+        self._states = {}
+        self._at_once(self._record_state, [*self._first, *self._rest])
+        self._require_same_roles(sorted(self._states.keys() & self._pending))
+        self._warn_of_checkpoints(self._states)
+        lacking = list(filter(self._lacks_something, self._states))
+        running = list(filter(self._is_running, self._states))
         try:
-            self._role.call(_native(actor), "get-role-status", args={"name": name})
-        except CallerError:
-            return False
-        return True
+            self._deploy_in_order(lacking)
+            self._pending.difference_update(self._states)
+            self._deploy_in_order(running)
+        finally:
+            self._check_code(self._states)
+        return lacking
+
+    def _record_state(self, actor: str) -> None:
+        try:
+            self._states[actor] = self._ask_for_state(actor)
+        except RoleInteractionError as error:
+            self._pending.add(actor)
+            logger.warning("%s gets its part when it is online: %s", actor, error)
+
+    def _ask_for_state(self, actor: str) -> DeploymentState:
+        with suppress(ChannelNotFoundError):  # an earlier version
+            return cast("DeploymentState", self._role.call(_native(actor), "describe-deployment"))
+        is_deployed = self._has_deployment(actor)
+        hosted = list(self._report_of(actor).get("roles", ()))
+        if not hosted:
+            raise HandlerError(f"{actor} does not report its roles")
+        if actor in self._pending:
+            warn_of_unasked([actor], "for old checkpoints, or whether it runs this file's roles")
+        return {"hosted": hosted, "fingerprints": {}, "saved": [], "is_deployed": is_deployed}
+
+    def _is_running(self, actor: str) -> bool:
+        state = self._states.get(actor)
+        return state is not None and (state["is_deployed"] or bool(state["fingerprints"]))
+
+    def _lacks_something(self, actor: str) -> bool:
+        state = self._states[actor]
+        if wanted := self._assignments(actor):
+            return not wanted.keys() <= set(state["hosted"])
+        return not state["is_deployed"]
+
+    def _require_same_roles(self, actors: Iterable[str]) -> None:
+        problems = Problems()
+        remedy = "attach the file that was deployed, or end that run with 'configure'"
+        for actor in actors:
+            wanted = self._assignments(actor)
+            for name, running in self._states[actor]["fingerprints"].items():
+                if name not in wanted:
+                    problems.add(("roles",), f"{actor}/{name} is running, but is not in this file; {remedy}")
+                elif fingerprint(with_released_names(wanted[name])) != running:
+                    problems.add(("roles",), f"{actor}/{name} is running with other settings; {remedy}")
+        problems.raise_if_any()
+
+    def _assignments(self, actor: str) -> dict[str, Any]:
+        """Return the configurations of an actor's roles, each as a mapping."""
+        roles = (self._spec.get("roles") or {}).get(actor, {})
+        return {name: role if isinstance(role, Mapping) else {"class": role} for name, role in roles.items()}
 
     def _raise_if_failed(self) -> None:
         if self._failures:
@@ -196,30 +333,41 @@ class Deployment:
                     self._running_on(actor),
                     actor,
                 )
-            task.result()
+            for failure in task.result() or ():  # earlier versions return None
+                logger.error("%s", failure)
         except RoleInteractionError as e:
             with self._lock:
                 self._failures.append((actor, "the end of the last deployment", e))
 
     def _running_on(self, actor: str) -> str:
         """Return the names of the handlers that run on an actor, for a message."""
-        base = self._role.base
-        report = base.reports_of([actor])[actor] if isinstance(base, BaseActor) else None
-        running = report.get("running", {}) if isinstance(report, dict) else {}
+        running = self._report_of(actor).get("running", {})
         roles = sorted(running.keys() - {NATIVE_ROLE_NAME})
         return ", ".join(f"{actor}/{role}.{name}" for role in roles for name in running[role]) or "a handler"
+
+    def _report_of(self, actor: str) -> dict[str, Any]:
+        """Return an actor's report, which is empty if it does not answer."""
+        base = self._role.base
+        report = base.reports_of([actor])[actor] if isinstance(base, BaseActor) else None
+        return report if isinstance(report, dict) else {}
+
+    def _attempt(self, actor: str, step: str, call: _Call) -> bool:
+        """Execute a step. If it fails, record that, and return False."""
+        try:
+            call()
+        except RoleInteractionError as e:
+            with self._lock:
+                self._failures.append((actor, step, e))
+            return False
+        return True
 
     def _deploy(self, actor: str) -> None:
         with self._lock:
             if self._failures:
                 return
-            done = self._done.setdefault(actor, [])
+            done = self._done[actor] = []
         for step, call in self._steps(actor):
-            try:
-                call()
-            except RoleInteractionError as e:
-                with self._lock:
-                    self._failures.append((actor, step, e))
+            if not self._attempt(actor, step, call):
                 return
             done.append(step)
         # one line for each kind of step, as RoleML 0.3 logs it
@@ -230,27 +378,31 @@ class Deployment:
         """Yield the deployment steps for an actor, each with its name."""
         native, spec = _native(actor), self._spec
         call = partial(self._role.call, native)
+        # A running role would call a new member before that has its role.
+        withheld = self._pending if self._is_running(actor) else ()
         connections = (spec.get("connections") or {}).get(actor, ())
         contacts = {name: self._addresses.get(name, "") for name in connections}
         if contacts:
             yield "contacts", partial(call, "update-contacts", args={"contacts": contacts})
         for name, members in (spec.get("relationships") or {}).get(actor, {}).items():
-            if instances := members_of(name, members, actor):
+            instances = members_of(name, members, actor)
+            if withheld:
+                instances = [each for each in instances if each.actor_name not in withheld]
+            if instances:
                 change = {"relationship_name": name, "op": "add", "instances": instances}
                 yield f"relationships '{name}'", partial(call, "update-relationship", args=change)
         for alias, original in (spec.get("relationship_links") or {}).get(actor, {}).items():
             link = {"from_relationship_name": alias, "to_relationship_name": original}
             yield f"relationship links '{alias}'", partial(call, "add-relationship-link", args=link)
-        roles = (spec.get("roles") or {}).get(actor, {})
-        if roles and self._wait_s is not None:
+        roles = self._assignments(actor)
+        hosted = self._states[actor]["hosted"] if actor in self._states else []
+        missing = [name for name in roles if name not in hosted]
+        if missing and self._wait_s is not None:
             own = [RoleInstanceID(actor, name) for name in roles]  # they start one after the other
             wait = {"timeout_s": self._wait_s, "others": [*own, *self._listeners.get(actor, ())]}
             yield WAIT_KEY, partial(self._ask_to_wait, native, wait)
-        for name, role in roles.items():
-            if name in self._hosted:
-                continue
-            assignment = {"name": name, "spec": role if isinstance(role, Mapping) else {"class": role}}
-            yield f"roles '{name}'", partial(self._assign, native, assignment)
+        for name in missing:
+            yield f"roles '{name}'", partial(self._assign, native, {"name": name, "spec": roles[name]})
 
     def _ask_to_wait(self, native: RoleInstanceID, wait: dict[str, Any]) -> None:
         try:
@@ -260,6 +412,8 @@ class Deployment:
 
     def _assign(self, native: RoleInstanceID, assignment: dict[str, Any]) -> None:
         self._role.call_task(native, "assign-role", args=with_released_names(assignment)).result()
+        if native.actor_name in self._states:
+            self._states[native.actor_name]["hosted"].append(assignment["name"])
 
 
 def shared_wait_s(config: Mapping[str, Any]) -> float | None:

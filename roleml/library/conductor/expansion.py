@@ -19,13 +19,14 @@ from roleml.library.conductor.helpers import (
     detect_templates,
     match_actors,
 )
-from roleml.library.conductor.types import RunSpec, RunSpecTemplate
+from roleml.library.conductor.types import RUN, TEMPLATE, RunSpec, RunSpecTemplate
 from roleml.shared.collections.name_index import NameIndex
 from roleml.shared.suggestions import nearest
 
 logger = logging.getLogger("roleml.conductor")
 
 _ARGUMENTS = ("impl", "constructor_args")
+_KEYS_BY_ACTOR = ("roles", "relationships", "relationship_links", "connections")
 
 
 def expand(
@@ -56,6 +57,22 @@ def expand(
     }
     whole = {"profiles": profiles, "roles": dict(spec["roles"]), "relationships": relationships}
     return cast("RunSpec", {**spec, **whole})
+
+
+def needs_expansion(spec: Mapping[str, Any], conductor: str) -> bool:
+    """Return True if a configuration has rules or patterns. Warn of other names that have no profile."""
+    profiles = spec.get("profiles") or ()
+    has_rules = any(map(spec.get, TEMPLATE.fields.keys() - RUN.fields.keys()))
+    if not spec.get("fixed") and (has_rules or any("count" in each for each in profiles)):
+        return True
+    actors = {conductor, *(each["name"] for each in profiles), *(spec.get("deployment_order") or ())}
+    named = chain.from_iterable(spec.get(key) or () for key in _KEYS_BY_ACTOR)
+    unknown = sorted(set(named) - actors)
+    if any(match_actors(actors, name) for name in unknown):
+        return True
+    for name in unknown:
+        logger.warning("nothing is deployed to %r: add an actor of that name to 'profiles'", name)
+    return False
 
 
 def outline(template: Mapping[str, Any], conductor: str, warn: Callable[[str], object]) -> dict[str, Any]:

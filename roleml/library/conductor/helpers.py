@@ -151,6 +151,13 @@ def varies(item: Any) -> bool:
     return bool(detect_templates(_with_strings(item, lambda text: _ESCAPE.sub("_", text))))
 
 
+def is_random(item: Any) -> bool:
+    """Tell whether a value has templates that give other values at each expansion."""
+    if isinstance(item, Mapping | list | tuple):
+        return any(map(is_random, item.values() if isinstance(item, Mapping) else item))
+    return _is_template(item) and item.startswith(("$r[", "^["))
+
+
 def _with_strings(item: Any, change: Callable[[str], str]) -> Any:
     if type(item) is dict:
         return {key: _with_strings(value, change) for key, value in item.items()}

@@ -428,13 +428,13 @@ def workers(tmp_path: Path, **classes: str) -> str:
     return write(tmp_path, str(config))
 
 
-def test_no_command_runs_on_the_old_roles_after_configure_has_failed(group: Group, tmp_path: Path) -> None:
+def test_no_command_runs_after_a_failed_configure_has_changed_something(group: Group, tmp_path: Path) -> None:
     group.add("a")
     execute = group.conductor.cli.execute
-    execute(f"configure {workers(tmp_path, a='Server')}")
-    assert execute("call a/worker run") == 1
-    with pytest.raises(AbsentError):
-        execute(f"configure {workers(tmp_path, a='Server', offline='Server')}")
+    with pytest.raises(DeploymentError):
+        execute(f"configure {workers(tmp_path, a='Fails')}")
+    with pytest.raises(FileNotFoundError):  # a harmless failure does not end the block
+        execute("configure mistyped.yaml")
     execute("help")
     with pytest.raises(CommandLineError, match="'call' was not run, because 'configure' failed"):
         execute("call a/worker run")

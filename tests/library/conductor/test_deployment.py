@@ -74,10 +74,12 @@ def test_an_actor_of_an_earlier_version_must_accept_its_manager_too() -> None:
 
 
 def test_a_repeated_deployment_assigns_only_what_is_missing_and_tells_its_failure() -> None:
-    manager = Manager({})
+    state = {"hosted": ["x"], "fingerprints": {}, "saved": [], "is_deployed": False}
+    manager = Manager({"a/describe-deployment": state})
     assert not Deployment(manager, SPEC).repeat("a")
-    manager.outcomes["a/get-role-status"] = CallerError("no such role")
+    state["hosted"] = []
     assert (Deployment(manager, SPEC).repeat("a"), manager.tasks) == (True, ["a/assign-role"])
+    state["hosted"] = []
     manager.outcomes["a/assign-role"] = HandlerError("no class")
     with pytest.raises(DeploymentError, match="a: roles 'x' failed: no class"):
         Deployment(manager, SPEC).repeat("a")

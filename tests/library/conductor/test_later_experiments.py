@@ -1,0 +1,430 @@
+"""A Conductor on actors with a past: running roles, checkpoints, edited modules and failed commands."""
+
+from __future__ import annotations
+
+import json
+import logging
+import pickle
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import roleml.essentials as rml
+from roleml.core.actor.checkpoints import read_saved_roles
+from roleml.core.builders.errors import ConfigError
+from roleml.core.builders.role import install_role
+from roleml.library.conductor import AbsentError, Conductor, DeploymentError
+from roleml.shared.cli import CommandLineError
+from tests.actors import Actors, at, wait_until
+from tests.library.conductor.test_conductor import Worker, end_of_run
+
+HERE = "tests.library.conductor.test_later_experiments"
+WORKER = "tests.library.conductor.test_conductor.Worker"
+
+
+class Net:
+    steps = 0
+
+
+class Server(rml.Role):
+    model = rml.Element(Net)
+
+    def __init__(self, rate: int = 1) -> None:
+        super().__init__()
+        self.rate = rate
+
+    def state_dict(self) -> int:
+        return self.model().steps
+
+    def load_state_dict(self, state_dict: int) -> None:
+        self.model().steps = state_dict
+
+    @rml.Task(expand=True, checkpoint=True)
+    def fit(self, _: rml.RoleInstanceID) -> int:
+        self.model().steps += self.rate
+        return self.model().steps
+
+
+class Lab:
+    """Actors that can reboot, and a Conductor that can be restarted."""
+
+    def __init__(self, actors: Actors, folder: Path, caplog: pytest.LogCaptureFixture) -> None:
+        self.actors, self.folder, self._caplog = actors, folder, caplog
+        self.made: dict[str, Any] = {}
+        self.start_conductor()
+
+    def start_conductor(self, cls: type[Conductor] = Conductor) -> None:
+        self.conductor = cls()
+        self.conductor.takes_input = False
+        self.boot("conductor", {"conductor": self.conductor})
+
+    def boot(self, name: str, roles: dict[str, rml.Role] | None = None, *, saves: bool = False) -> None:
+        self.switch_off(name)
+        options: Any = {"checkpoint": self.folder / "saved", "resume": True} if saves else {}
+        managers = {"manager": ["conductor/conductor"]}
+        self.made[name] = self.actors.start(
+            name, roles, relationships=managers, install_role=install_role, **options
+        )
+
+    def switch_off(self, *names: str) -> None:
+        for name in self.made.keys() & names:
+            self.made.pop(name).kill()
+
+    def write(self, *actors: str, file: str = "run.json", **keys: Any) -> Path:
+        (self.folder / file).write_text(json.dumps({"profiles": [{"name": each} for each in actors], **keys}))
+        return self.folder / file
+
+    def type(self, line: str) -> Any:
+        self._caplog.clear()
+        return self.conductor.cli.execute(line)
+
+    def members(self, actor: str, relationship: str) -> list[str]:
+        return sorted(map(str, self.made[actor].ctx.relationships.optional_members(relationship)))
+
+    def await_log(self, text: str) -> None:
+        wait_until(lambda: text in self._caplog.text)
+
+    @property
+    def warnings(self) -> str:
+        """The warnings and errors since the last command began."""
+        return "\n".join(each.getMessage() for each in self._caplog.records if each.levelno > logging.INFO)
+
+
+@pytest.fixture
+def lab(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterator[Lab]:
+    caplog.set_level(logging.INFO, "roleml")
+    actors = Actors()
+    yield Lab(actors, tmp_path, caplog)
+    actors.stop()
+
+
+def server(rate: int = 1, **model: str) -> dict[str, Any]:
+    role = {"class": f"{HERE}.Server", "options": {"rate": rate}}
+    return {"server": {"server": {**role, "impl": {"model": {"class": f"{HERE}.Net", **model}}}}}
+
+
+def fleet(lab: Lab, *boards: str, index: Any = "$c[1-9]") -> Path:
+    roles = {**server(), "board.*": {"worker": {"class": WORKER, "options": {"index": index}}}}
+    rules = {"server": {"worker": "board.*"}, "conductor": {"server": "server"}}
+    return lab.write("server", *boards, roles=roles, relationship_rules=rules)
+
+
+def deploy_fleet(lab: Lab, index: Any = "$c[1-9]") -> Path:
+    for name in ("server", "board1", "board2"):
+        lab.boot(name)
+    file = fleet(lab, "board1", "board2", index=index)
+    lab.type(f"configure {file}")
+    return file
+
+
+# attach
+
+
+def test_a_restarted_conductor_takes_over_a_run_and_ends_nothing(lab: Lab) -> None:
+    file = deploy_fleet(lab)
+    assert lab.type("call server fit") == 1
+    lab.start_conductor()
+    lab.boot("board1")
+    lab.type(f"attach {file}")
+    assert not lab.warnings
+    assert (lab.type("call server fit"), lab.type("call board1/worker get-index")) == (2, 1)
+    lab.boot("board2")
+    lab.await_log("deployed the roles of board2 again")
+    assert lab.type("call board2/worker get-index") == 2
+    assert [each.report()["last_failure"] for each in lab.made.values()] == [None] * 4
+
+
+def test_a_late_board_becomes_a_member_only_when_it_has_its_role(lab: Lab) -> None:
+    deploy_fleet(lab)
+    has_role: list[bool] = []
+
+    def on_change(name: str, op: str, members: Any) -> None:
+        has_role.extend("worker" in lab.made[each.actor_name].roles for each in members)
+
+    lab.made["server"].ctx.relationships.add_listener(on_change)
+    lab.boot("board3")
+    lab.type(f"attach {fleet(lab, 'board1', 'board2', 'board3', 'board4')}")
+    assert "board4 gets its part when it is online" in lab.warnings
+    assert lab.members("server", "worker") == ["board1/worker", "board2/worker", "board3/worker"]
+    lab.boot("board4")
+    lab.await_log("deployed the roles of board4")
+    assert "board4/worker" in lab.members("server", "worker")
+    assert set(has_role) == {True}
+    assert lab.type("call board4/worker get-index") == 4
+
+
+def test_a_server_that_is_offline_at_the_attach_gets_all_members_later(lab: Lab) -> None:
+    file = deploy_fleet(lab)
+    lab.switch_off("server", "board2")
+    lab.start_conductor()
+    lab.type(f"attach {file}")
+    lab.boot("server")
+    lab.await_log("deployed the roles of server")
+    assert lab.members("server", "worker") == ["board1/worker", "board2/worker"]
+
+
+@pytest.mark.parametrize(
+    ("worker", "text"),
+    [
+        ({"worker": {"class": WORKER, "options": {"index": 7}}}, "is running with other settings"),
+        ({"worker": f"{HERE}.Server"}, "is running with other settings"),
+        ({"other": WORKER}, "is running, but is not in this file"),
+    ],
+)
+def test_attach_rejects_other_roles_and_changes_nothing(lab: Lab, worker: Any, text: str) -> None:
+    deploy_fleet(lab)
+    lab.start_conductor()
+    lab.boot("board2")
+    file = lab.write("server", "board1", "board2", roles={**server(), "board.*": worker})
+    with pytest.raises(ConfigError, match=f"board1/worker {text}"):
+        lab.type(f"attach {file}")
+    assert list(lab.made["board2"].roles) == ["actor"]
+
+
+@pytest.mark.parametrize("template", ["$r[1, 999999]", "^[1, 999999]"])
+def test_with_random_templates_attach_needs_the_saved_file(lab: Lab, template: str) -> None:
+    file = deploy_fleet(lab, template)
+    index = lab.type("call board1/worker get-index")
+    lab.start_conductor()
+    lab.boot("board1")
+    with pytest.raises(ConfigError, match=r"attach the run-<time>\.yaml"):
+        lab.type(f"attach {file}")
+    (saved,) = lab.folder.glob("run-*.yaml")
+    lab.type(f"attach {saved}")
+    assert lab.type("call board1/worker get-index") == index
+
+
+def test_a_subclass_keeps_its_own_command_attach() -> None:
+    conductor = Conductor()
+    conductor.cli.add_command("attach", lambda: "mine", expand_arguments=True)
+    assert conductor.cli.execute("attach") == "mine"
+
+
+def test_attach_deploys_the_roles_as_a_subclass_changes_them(lab: Lab) -> None:
+    class Doubles(Conductor):
+        def deploy(self, spec: Any) -> Any:
+            spec["roles"]["board2"]["worker"]["options"]["index"] *= 2
+            return super().deploy(spec)
+
+    lab.start_conductor(Doubles)
+    file = deploy_fleet(lab)
+    lab.type("call server fit")
+    lab.start_conductor(Doubles)
+    lab.boot("board2")
+    lab.type(f"attach {file}")
+    assert (lab.type("call server fit"), lab.type("call board2/worker get-index")) == (2, 4)
+
+
+def test_an_actor_with_only_its_own_roles_gets_its_relationships_again(lab: Lab) -> None:
+    lab.boot("own", {"worker": Worker()})
+    file = lab.write(profiles_separate=[{"name": "own"}], relationship_rules={"own": {"peer": "conductor"}})
+    lab.type(f"configure {file}")
+    lab.boot("own", {"worker": Worker()})
+    lab.await_log("deployed the roles of own again")
+    assert lab.members("own", "peer") == ["conductor/peer"]
+
+
+# checkpoints and models
+
+
+def train_and_cut_the_power(lab: Lab) -> Path:
+    lab.boot("server", saves=True)
+    file = lab.write("server", file="monday.json", roles=server(1000))
+    lab.type(f"configure {file}")
+    assert lab.type("call server/server fit") == 1000
+    lab.start_conductor()
+    lab.boot("server", saves=True)
+    return file
+
+
+@pytest.mark.parametrize("command", ["configure", "attach"])
+def test_a_role_that_continues_is_named_with_the_command_that_starts_afresh(lab: Lab, command: str) -> None:
+    train_and_cut_the_power(lab)
+    file = lab.write("server", roles=server(1))
+    lab.type(f"{command} {file}")
+    assert "server/server continues from its checkpoint" in lab.warnings
+    lab.type(lab.warnings.split("'")[1])
+    assert not lab.warnings
+    assert lab.type("call server/server fit") == 1
+
+
+def test_the_same_file_resumes_after_a_power_cut(lab: Lab) -> None:
+    lab.type(f"configure {train_and_cut_the_power(lab)}")
+    assert lab.type("call server/server fit") == 2000
+
+
+def test_fresh_deletes_a_checkpoint_that_the_new_role_cannot_load(lab: Lab) -> None:
+    train_and_cut_the_power(lab)
+    file = lab.write("server", roles={"server": {"server": WORKER}})
+    with pytest.raises(DeploymentError, match="has a state of"):
+        lab.type(f"configure {file}")
+    lab.type(f"configure {file} --fresh")
+    assert lab.type("call server/server get-index") == 0
+    assert not read_saved_roles(lab.folder / "saved", "server")
+
+
+def train_and_block_the_destination(lab: Lab, *, saves: bool) -> Path:
+    lab.boot("server", saves=saves)
+    roles = server(1000, serializer="pickle", serializer_destination=str(lab.folder / "disk/model.pkl"))
+    file = lab.write("server", file="first.json", roles=roles)
+    lab.type(f"configure {file}")
+    lab.type("call server/server fit")
+    (lab.folder / "disk").touch()
+    return file
+
+
+def test_an_unsaved_model_is_named_once(lab: Lab) -> None:
+    train_and_block_the_destination(lab, saves=False)
+    file = lab.write("server", roles=server())
+    lab.type(f"configure {file}")
+    assert "element server/server.model is not saved" in lab.warnings
+    assert lab.type("call server/server fit") == 1
+    lab.type(f"configure {file}")
+    assert not lab.warnings
+
+
+@pytest.mark.parametrize("reboots", [False, True])
+def test_an_unsaved_model_can_be_rescued_from_its_checkpoint(lab: Lab, reboots: bool) -> None:
+    first = train_and_block_the_destination(lab, saves=True)
+    second = lab.write("server", roles=server())
+    with pytest.raises(
+        DeploymentError, match=r"server/server\.model is not saved.* checkpoint of server stays"
+    ):
+        lab.type(f"configure {second}")
+    (lab.folder / "disk").unlink()
+    if reboots:
+        lab.boot("server", saves=True)
+    lab.type(f"configure {first}")
+    lab.type(f"configure {second}")
+    assert pickle.loads((lab.folder / "disk/model.pkl").read_bytes()).steps == 1000
+    assert lab.type("call server/server fit") == 1
+
+
+# edited code
+
+TRAINER = """
+import roleml.essentials as rml
+from lab_package import settings
+
+class Trainer(rml.Role):
+    @rml.Service(expand=True)
+    def version(self, _):
+        return settings.VERSION
+"""
+
+
+@pytest.fixture
+def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """The file of a module that `lab_trainer.Trainer` imports."""
+    (tmp_path / "lab_trainer.py").write_text(TRAINER)
+    (tmp_path / "lab_package").mkdir()
+    (file := tmp_path / "lab_package/settings.py").write_text("VERSION = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    yield file
+    for name in ("lab_trainer", "lab_package", "lab_package.settings"):
+        sys.modules.pop(name, None)
+
+
+def test_an_edited_module_is_named_until_it_is_reloaded(lab: Lab, settings: Path) -> None:
+    lab.boot("board")
+    file = lab.write("board", roles={"board": {"trainer": "lab_trainer.Trainer"}})
+    lab.type(f"configure {file}")
+    settings.write_text("VERSION = 22")
+    lab.type(f"configure {file}")
+    assert "module lab_package.settings was edited, but its old code still runs on board" in lab.warnings
+    advice = lab.warnings.split("'")[1]
+    assert lab.type("call board/trainer version") == 1
+    lab.type(advice)
+    assert not lab.warnings
+    assert lab.type("call board/trainer version") == 22
+
+
+def test_a_module_of_an_actors_own_role_needs_a_restart(lab: Lab, settings: Path) -> None:
+    module = __import__("lab_trainer")
+    lab.start_conductor()
+    lab.boot("board", {"own": module.Trainer()})
+    settings.write_text("VERSION = 22")
+    lab.type(f"configure {lab.write('board')} --reload")
+    assert "still runs on board, conductor; restart each actor" in lab.warnings
+    assert sys.modules["lab_trainer"] is module
+
+
+# the console
+
+
+@pytest.mark.parametrize("section", [{"seed": 0}, {"actor": {"seed": 3}}])
+def test_a_seed_without_effect_is_named(lab: Lab, section: Any) -> None:
+    lab.type(f"configure {lab.write(experiment=section)}")
+    assert "seed has no effect on a deployment. It holds in 'roleml simulate'" in lab.warnings
+
+
+def test_call_takes_a_service_that_changes_a_relationship(lab: Lab) -> None:
+    deploy_fleet(lab)
+    lab.type(
+        "call server/actor update-relationship relationship_name=worker op=remove instances=board1/worker"
+    )
+    assert lab.members("server", "worker") == ["board2/worker"]
+    assert not lab.warnings
+    with pytest.raises(rml.ChannelNotFoundError, match="did you mean 'get-index'"):
+        lab.type("call board1/worker get-indx")
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ("mistyped.json", FileNotFoundError),
+        ("wrong.json", ConfigError),
+        ("dead.json", AbsentError),
+        ("run.json --relod", CommandLineError),
+    ],
+)
+def test_after_a_harmless_failure_each_call_names_the_deployed_file(lab: Lab, words: str, error: Any) -> None:
+    file = deploy_fleet(lab)
+    lab.write(file="wrong.json", rolls={})
+    lab.write("server", "dead", file="dead.json")
+    with pytest.raises(error):
+        lab.type(f"configure {lab.folder}/{words}")
+    for steps in (1, 2):
+        assert lab.type("call server fit") == steps
+        assert f"so {file} is still deployed" in lab.warnings
+    lab.type(f"configure {file}")
+    assert (lab.type("call server fit"), lab.warnings) == (1, "")
+
+
+def test_piped_input_ends_at_a_harmless_failure(lab: Lab) -> None:
+    deploy_fleet(lab)
+    cli = lab.conductor.cli
+    cli.lines = ["configure mistyped.json", "call server fit"]
+    cli.ends_at_failure, cli.on_eof = True, lambda: None
+    cli.run()
+    assert lab.type("call server fit") == 1
+
+
+@pytest.mark.parametrize("profiles", [[{"name": "board1"}], [{"name": "board", "count": 1}]])
+def test_deploy_expands_the_patterns_of_a_dict_with_classes(lab: Lab, profiles: Any) -> None:
+    lab.boot("board1")
+    spec: Any = {"profiles": profiles, "roles": {"board.*": {"worker": {"class": Worker}}}}
+    assert list(lab.conductor.deploy(spec)["roles"]) == ["board1"]
+    assert lab.conductor.call(at("board1/worker"), "get-index") == 0
+
+
+def test_deploy_names_the_roles_that_no_actor_gets(lab: Lab) -> None:
+    lab.boot("board1")
+    spec: Any = {"profiles": [{"name": "board1"}], "roles": {"bord1": {"worker": WORKER}}}
+    lab.conductor.deploy(spec)
+    assert "nothing is deployed to 'bord1'" in lab.warnings
+    with pytest.raises(ConfigError, match=r"actor name 'board\.\*' is not valid"):
+        lab.conductor.deploy({**spec, "fixed": True, "roles": {"board.*": {"worker": WORKER}}})
+
+
+def test_a_conductor_reads_no_input_in_a_notebook(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    shell = SimpleNamespace(kernel=object())
+    monkeypatch.setitem(sys.modules, "IPython", SimpleNamespace(get_ipython=lambda: shell))
+    conductor = Conductor()
+    conductor.cli.on_eof = lambda: None
+    assert end_of_run(lab.actors.start("notebook", {"conductor": conductor})) is None
+    assert not conductor.cli.reads_input
