@@ -702,9 +702,10 @@ class Mailbox:
 
     def presence(self, actor: str, state: Presence) -> None:
         keeps_tasks = self.transport.keeps_tasks
-        is_cut_off = state in (Presence.DISCONNECTED, Presence.KILLED)
+        is_cut_off = state in (Presence.DISCONNECTED, Presence.KILLED, Presence.GIVEN_UP)
         if is_cut_off:
             keeps_tasks |= state is Presence.DISCONNECTED
+            keeps_tasks &= state is not Presence.GIVEN_UP
             state = Presence.DOWN
         self._peers.record_presence(actor, state, is_cut_off=is_cut_off)
         self.account.record_presence(actor, is_down=state is Presence.DOWN)

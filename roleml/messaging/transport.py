@@ -40,6 +40,8 @@ class Presence(Enum):
     """Its simulated device is offline. It counts as down, but keeps its tasks, as it would with RabbitMQ."""
     KILLED = "killed"
     """It is down after `Transport.mark_killed`, on a broker that cannot lose a process."""
+    GIVEN_UP = "given up"
+    """It is down, and nobody waits for its return. So its tasks fail, although a broker may have them."""
 
 
 class Absence(Enum):

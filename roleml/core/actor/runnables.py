@@ -76,8 +76,8 @@ class Runnables:
         failure: BaseException | None = None
         with self._ctx.activate():
             try:
-                if self._await_members(name):
-                    value: object = role.run()  # type: ignore[func-returns-value]  # it may return a result
+                if self._await_members(name) and self.may_begin(name):
+                    value = role.run()
                     reject_deferred_result(value)
                     self.values[name] = value
                     self._senders.record_return_of_run(name)

@@ -130,9 +130,8 @@ class Dispatcher:
             roster.left_out = devices_without_consent(
                 {name: self._machines.members[name].told for name in able}
             )
-            roster.hosts = _assign_devices(
-                ticket.actors, [name for name in able if name not in roster.left_out]
-            )
+            consenting = [name for name in able if name not in roster.left_out]
+            roster.hosts = _assign_devices(ticket.actors, consenting, self._pinned_actors(ticket))
         hosts = roster.hosts
         devices = set(roster.hosts.values())
         if len(hosts) < ticket.needed:
@@ -178,6 +177,19 @@ class Dispatcher:
         }
         ticket.token = new_token()  # all sites that were asked know the old one
         return ""
+
+    def assign_spares(self, ticket: Ticket, actors: list[str]) -> dict[str, str]:
+        """Return a free spare site for as many of these actors of an elastic run as possible."""
+        if not actors:  # for `_assign_devices`, each site would then be an actor
+            return {}
+        free = self._rosters.of(ticket).spares - self._occupied_sites(ticket)
+        return _assign_devices(actors, self._machines.sort(free), self._pinned_actors(ticket))
+
+    def _pinned_actors(self, ticket: Ticket) -> set[str]:
+        """Return the actors of a live run that are named like a site, and so run nowhere else."""
+        if not ticket.is_live:
+            return set()
+        return {*self._machines.invited, *self._machines.members}.intersection(ticket.actors)
 
     def _returning_sites(self, ticket: Ticket, now: float) -> list[str]:
         """Return the offline sites for which a queued run still waits.
@@ -240,8 +252,9 @@ class Dispatcher:
         }
 
 
-def _assign_devices(actors: list[str], devices: list[str]) -> dict[str, str]:
-    """Give each actor the site of its name, or else the next one."""
+def _assign_devices(actors: list[str], devices: list[str], pinned: Set[str]) -> dict[str, str]:
+    """Give each actor the site of its name, or else the next one, unless the actor is `pinned`."""
     named = {name: name for name in devices if name in actors or not actors}
-    rest = ([name for name in names if name not in named] for names in (actors, devices))
-    return named | dict(zip(*rest, strict=False))
+    other_actors = [name for name in actors if name not in named and name not in pinned]
+    other_devices = [name for name in devices if name not in named]
+    return named | dict(zip(other_actors, other_devices, strict=False))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Set
+
 from roleml.hub.at_hub.dispatcher import RETURN_S
 from roleml.hub.at_hub.machines import sort_naturally
 from roleml.hub.at_hub.rosters import Rosters
@@ -53,7 +55,18 @@ class Endings:
         roster = self._rosters.of(ticket)
         if not ticket.needed <= len(roster.able) < len(roster.asked):
             return
-        witness = max(roster.able, key=lambda name: self._machines.members[name].seen)
+        gone = self.long_absent(ticket, roster.able, now)
+        if gone:
+            ticket.waits = False
+            ticket.reason = f"it went on without {', '.join(sort_naturally(gone))}"
+            self._rosters.has_news = True
+
+    def long_absent(self, ticket: Ticket, present: Set[str], now: float) -> list[str]:
+        """Return the sites of a run that have failed, or are away for `wait_s` as a `present` one proves."""
+        roster = self._rosters.of(ticket)
+        if not present or len(roster.able) == len(roster.asked):
+            return []
+        witness = max(present, key=lambda name: self._machines.members[name].seen)
         heard = min(now, self._machines.members[witness].seen)  # after that, the broker may be away
         wait_s = ticket.fleet.wait_s
         server = self._machines.activity(HUB, ticket)
@@ -65,7 +78,4 @@ class Endings:
                 gone.append(name)
             elif now - self._machines.members[name].available > wait_s:
                 self.witnesses.add(witness)
-        if gone:
-            ticket.waits = False
-            ticket.reason = f"it went on without {', '.join(sort_naturally(gone))}"
-            self._rosters.has_news = True
+        return gone

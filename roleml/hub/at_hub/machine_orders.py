@@ -16,11 +16,17 @@ def orders_of(name: str, rosters: Rosters) -> Orders:
     runs = []
     for ticket in rosters.open:
         roster = rosters.of(ticket)
+        if name not in roster.asked and _may_become_spare(name, ticket, rosters):
+            runs.append(
+                Assignment(ticket.number, ticket.owner, ticket.token_for_spares, digest=ticket.digest)
+            )
         if name not in roster.asked or rosters.machines.cannot_compare(name, ticket):
             continue
         if ticket.hosts and rosters.machines.has_other_key_rule(name, ticket):
             continue
         run = Assignment(ticket.number, ticket.owner, ticket.token, digest=ticket.digest)
+        if ticket.is_live:
+            run = replace(run, is_live=True, given_up=ticket.given_up, moves=ticket.moves)
         if roster.pool is None:
             candidates = _candidates(ticket, name, rosters)
             runs.append(replace(run, hosts=ticket.hosts, labelled=ticket.labelled, candidates=candidates))
@@ -29,6 +35,12 @@ def orders_of(name: str, rosters: Rosters) -> Orders:
             secret = "" if rests else ticket.secret
             runs.append(replace(run, hosts={name: name}, rests=rests, secret=secret))
     return Orders(runs)
+
+
+def _may_become_spare(name: str, ticket: Ticket, rosters: Rosters) -> bool:
+    """Return True if a site without an actor has to judge an elastic run that has begun."""
+    is_elastic = ticket.fleet.elastic and bool(ticket.hosts)
+    return is_elastic and name not in ticket.dismissed and rosters.machines.fits(name, ticket)
 
 
 def _assignment_of_hub(ticket: Ticket, rosters: Rosters) -> Assignment:
@@ -47,6 +59,9 @@ def _assignment_of_hub(ticket: Ticket, rosters: Rosters) -> Assignment:
         submission_bytes=ticket.submission_bytes,
         given_up=[] if ticket.waits else list(rosters.absent_hosts(ticket)),
     )
+    if ticket.is_live:
+        away = list(rosters.absent_hosts(ticket))
+        return replace(run, is_live=True, given_up=ticket.given_up, moves=ticket.moves, away=away)
     pool = rosters.of(ticket).pool
     if pool is None or not ticket.hosts:
         return run

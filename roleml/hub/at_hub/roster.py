@@ -37,5 +37,7 @@ class Roster:
     grace_began: float = math.inf
     #: the sites that could work for the run, by their `CheckIn.key_rule`. It can have only one of these sets
     by_key_rule: dict[bool, set[str]] = field(default_factory=lambda: {True: set(), False: set()})
+    #: only after the start of an elastic run: the other fitting sites that work, and have accepted it
+    spares: set[str] = field(default_factory=set)
     #: only with `fleet.open`. Then `asked` has the sites that fit, even after the start
     pool: SitePool | None = None

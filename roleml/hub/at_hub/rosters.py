@@ -33,7 +33,7 @@ class Rosters:
         return list(self._by_number.values())
 
     def remove(self, ticket: Ticket) -> None:
-        """Forget the roster of a run that has ended."""
+        """Forget the roster of a run that has ended, or has other sites."""
         del self._by_number[ticket.number]
         self.has_news = True
 
@@ -47,7 +47,10 @@ class Rosters:
                 roster = Roster(ticket.token, set(ticket.hosts.values()))
                 if ticket.hosts:
                     roster.refusals = dict(ticket.refusals)
-            for name in {HUB, *(roster.asked or self.machines.members)}:
+            names = {HUB, *roster.asked}
+            if ticket.fleet.elastic or not roster.asked:
+                names.update(self.machines.members)
+            for name in names:
                 self._update_roster(name, ticket, roster)
             self._by_number[ticket.number] = roster
             self.has_news = True
@@ -69,6 +72,8 @@ class Rosters:
             _set_membership(roster.asked, name, self.machines.fits(name, ticket))
         is_asked = name == HUB or name in roster.asked
         if has_fixed_sites and not is_asked:
+            if ticket.fleet.elastic:
+                self._update_spare(name, ticket, roster)
             return
         if roster.pool is not None:
             roster.pool.record_fingerprint(self.machines.key_fingerprint)
@@ -114,6 +119,16 @@ class Rosters:
         _set_membership(roster.able, name, is_able)
         _set_membership(roster.undecided, name, is_undecided)
         _set_membership(roster.unapproved, name, is_unapproved)
+
+    def _update_spare(self, name: str, ticket: Ticket, roster: Roster) -> None:
+        """Record whether a site that has no actor of an elastic run would take one."""
+        verdict = ticket.dismissed.get(name)
+        if verdict is None and self.machines.fits(name, ticket):
+            verdict = self.machines.members[name].told.verdicts.get(ticket.token_for_spares)
+        roster.refusals.pop(name, None)
+        if verdict:
+            roster.refusals[name] = verdict
+        _set_membership(roster.spares, name, verdict == "" and self.machines.works(name))
 
     def choose_key_rule(self, ticket: Ticket) -> None:
         """Let a run have either the sites that verify keys or those that do not. It cannot change later."""

@@ -54,6 +54,7 @@ def submit(hub: HubState, user: str, packed: bytes) -> int:
             tickets[number].submitted = hub.now()
             if study.fleet.deliver_as:
                 tickets[number].offer_time = hub.deliveries.next_time(hub.now())
+            tickets[number].is_live = study.is_live
             tickets[number].in_use = study.in_use
             tickets[number].smaller_run = smaller_run_advice(study)
             tickets[number].submission_bytes = len(packed)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -84,6 +85,14 @@ class Ticket:
     verifies_keys: bool | None = None
     #: the `HoldCode` of each reason in `held_back`; empty in a ticket of 1.2.0
     held_back_codes: list[str] = field(default_factory=list)
+    #: see `Study.is_live`
+    is_live: bool = False
+    #: the sites for which a live run does not wait, until they return
+    given_up: list[str] = field(default_factory=list)
+    #: see `Assignment.moves`
+    moves: dict[str, int] = field(default_factory=dict)
+    #: the sites that an elastic run has replaced after their refusal or error, each with that text
+    dismissed: dict[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if self.fleet.open and not self.secret:
@@ -93,6 +102,11 @@ class Ticket:
     def needed(self) -> int:
         """The least number of sites with which the run can start or go on."""
         return self.fleet.at_least or len(self.actors) or 1
+
+    @property
+    def token_for_spares(self) -> str:
+        """The token under which further sites judge an elastic run. It does not reveal the run's names."""
+        return hashlib.sha256(f"spare {self.token}".encode()).hexdigest()[:32]
 
     @property
     def time_of_offer(self) -> float:
@@ -114,3 +128,6 @@ class Ticket:
         self.min_counts = {}
         self.old_versions = {}
         self.began_without = {}
+        self.given_up = []
+        self.moves = {}
+        self.dismissed = {}

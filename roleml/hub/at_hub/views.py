@@ -23,6 +23,7 @@ from roleml.hub.common.messages import (
     FleetCounts,
     RunView,
 )
+from roleml.hub.common.status_text import abbreviate_names
 from roleml.library.caveats import Caveat, CaveatKind, SiteAbsence, merge_caveats
 from roleml.monitoring.problems import Running
 from roleml.shared.units import ago, counted
@@ -76,7 +77,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         ticket.owner,
         ticket.name,
         ticket.state,
-        ticket.reason or _describe_pause(ticket, counts),
+        ticket.reason or _describe_pause(ticket, counts) or _describe_vacancies(ticket),
         position=server.position,
         batches=server.batches if ticket.state == "running" else "",
         metrics=server.metrics,
@@ -100,6 +101,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         held_back_codes=ticket.held_back_codes,
         deliver_as=ticket.fleet.deliver_as or "",
         ended=ticket.ended,
+        awaited_runs=server.awaited_runs if ticket.state == "running" else [],
     )
 
 
@@ -108,6 +110,14 @@ def _describe_pause(ticket: Ticket, counts: FleetCounts | None) -> str:
     if ticket.state != "running" or counts is None or counts.available >= ticket.needed:
         return ""
     return f"it pauses, since it needs {counted(ticket.needed, 'site')}, and has {counts.available}"
+
+
+def _describe_vacancies(ticket: Ticket) -> str:
+    """Name the actors of a running elastic run that have no site, or return an empty text."""
+    if ticket.state != "running" or not ticket.fleet.elastic:
+        return ""
+    vacant = [actor for actor in ticket.actors if actor not in ticket.hosts]
+    return f"there is no site yet for {abbreviate_names(vacant)}" if vacant else ""
 
 
 def _describe_delivery(ticket: Ticket) -> str:
@@ -222,7 +232,8 @@ def _awaited_machines(schedule: Schedule, ticket: Ticket) -> dict[str, Activity]
     found = {}
     for actor, name in schedule.hosts(ticket).items():
         activity = schedule.activity(name, ticket)
-        missing = ticket.waits and (name not in present or activity.state == "starting")
+        is_needed = ticket.waits and name not in ticket.given_up
+        missing = is_needed and (name not in present or activity.state == "starting")
         if missing or actor in server.waits_for or _seems_to_hang(activity):
             found[name] = activity
     return found

@@ -143,6 +143,8 @@ def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
             lines.append(f"{who} failed {how_often}: {cause}")
     if warnings:
         lines += [f"warning: {each}" for each in run.warnings]
+    if run.awaited_runs:
+        lines.append(f"waiting for run() of {abbreviate_names(run.awaited_runs)}")
     waiting = {name: why for name, why in run.waiting.items() if why != run.transfers.get(name)}
     lines += [f"{verb} {who} ({why})" for who, why in _group_by_text(waiting)]
     if run.delivery:

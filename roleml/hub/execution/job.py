@@ -11,6 +11,7 @@ from pathlib import Path
 
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import Assignment, from_mapping
+from roleml.hub.common.untrusted_files import open_regular_file, replace_entry
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.library.floors import LOADER_WORKERS, SUBMITTED
 from roleml.messaging.rabbitmq.errors import Limit
@@ -20,6 +21,8 @@ from roleml.shared.launchers import SITE_LAUNCHER
 JOB = "job.json"
 SUBMISSION = "submission"
 DECLARED = "declared.txt"
+#: The present `Assignment` of a live run, which its process follows without a restart.
+ASSIGNMENT = "assignment.json"
 #: The time of this file is the start of the part's first process, if the site has `max_seconds`.
 BEGAN = "began"
 #: A server that finds this file only saves the best model so far.
@@ -65,6 +68,17 @@ class Job:
     def write(self, folder: Path) -> None:
         """Store the job in the folder of a part."""
         (folder / JOB).write_text(json.dumps(asdict(self)), encoding="utf-8")
+
+
+def write_assignment(folder: Path, assignment: Assignment) -> None:
+    """Replace the assignment in the folder of a live run's part. A reader never sees half of it."""
+    replace_entry(folder / ASSIGNMENT, json.dumps(asdict(assignment)))
+
+
+def read_assignment(folder: Path) -> Assignment:
+    """Undo `write_assignment`. Raises OSError, and TypeError or ValueError for a damaged file."""
+    with open_regular_file(folder, ASSIGNMENT) as file:
+        return from_mapping(Assignment, json.load(file))
 
 
 def process_environment(

@@ -149,13 +149,14 @@ def add_journal(
     warnings: Callable[[], dict[str, str]] = dict,
     caveats: Callable[[], list[Caveat]] = list,
     tells_omissions: bool = False,
-) -> None:
-    """Add a `Journal` for the roles of an actor that has not started."""
+) -> Journal:
+    """Add a `Journal` for the roles of an actor that has not started, and return it."""
     journal = Journal(
         checksum, data_sets, warnings=warnings, caveats=caveats, tells_omissions=tells_omissions
     )
     actor.add_role(JOURNAL, journal)
     actor.when_emitted(journal.add)
+    return journal
 
 
 def data_checksums(asker: Role, actors: Iterable[str]) -> dict[str, str]:

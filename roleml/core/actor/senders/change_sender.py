@@ -10,7 +10,7 @@ import logging
 import threading
 import uuid
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
 from roleml.core.actor.error_translation import at_caller
 from roleml.core.actor.kept_payloads import NOT_KEPT, REFERENCE
@@ -79,6 +79,13 @@ class ChangeSender(ValueSender):
                         self._record_version(self._history.version, body.nbytes)
         finally:
             self._send_one()
+
+    def write_value(self, file: BinaryIO) -> None:
+        from roleml.messaging.codec.versions import whole_body
+
+        with self._history_lock:
+            entries, _ = self._history.entries(None)
+            file.writelines(whole_body(self._history.header, entries).parts())
 
     def _oldest_base(self) -> int:
         """Return the oldest version that a member has, or is about to get."""

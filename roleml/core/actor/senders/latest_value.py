@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from roleml.core.actor.senders.change_sender import ChangeSender
-from roleml.core.actor.senders.declaration import SenderDeclaration
+from roleml.core.actor.senders.declaration import SenderDeclaration, declared_senders
 from roleml.core.actor.senders.roster import Roster
 from roleml.core.actor.senders.value_sender import ValueSender
+from roleml.core.role.base import Role
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, Message, Payloads
 
@@ -56,3 +57,9 @@ class LatestValue(SenderDeclaration[ValueSender]):
         A stop ends the wait of ``run()``, which then gets two seconds for a further `flush`.
         """
         return self._sender.flush(timeout_s)
+
+
+def value_senders(role: Role) -> dict[str, ValueSender]:
+    """Return the sender of each `LatestValue` of a hosted role, by attribute."""
+    declarations = {attribute: getattr(role, attribute) for attribute in declared_senders(type(role))}
+    return {name: each._sender for name, each in declarations.items() if isinstance(each, LatestValue)}

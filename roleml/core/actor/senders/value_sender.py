@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
+from typing import BinaryIO
 
 from roleml.core.actor.error_translation import at_caller
 from roleml.core.actor.senders.base import Send, Sender
@@ -82,6 +83,15 @@ class ValueSender(Sender):
             self._latest = message
             self._record_version(self._version + 1, nbytes)
         self._send_one()
+
+    @property
+    def has_value(self) -> bool:
+        return self._version > 0
+
+    def write_value(self, file: BinaryIO) -> None:
+        """Write the latest value as the frame of a message. There must be one."""
+        assert self._latest is not None
+        file.writelines(self.outlet.encode(self._latest, self.title).parts())
 
     def _require_open(self) -> None:
         if self._is_closed:
