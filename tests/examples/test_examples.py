@@ -30,7 +30,7 @@ from tests.examples import workload
 from tests.library.federated.test_rounds import Vector
 
 #: examples with separate tests
-APART = {"tutorial", "simulation", "compose", "diloco", "lora", "updates", "rl", "pipeline"}
+APART = {"tutorial", "simulation", "compose", "diloco", "lora", "updates", "rl", "grpo", "pipeline"}
 
 
 @pytest.fixture(autouse=True)
