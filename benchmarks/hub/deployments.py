@@ -2,6 +2,8 @@
 
 Each has TLS and its default intervals, and all but `SecureRoleML` take the plain mean. All files are in the
 current folder.
+
+With a relay, the last site connects through it, and RoleML skips its validation and test, like the peers.
 """
 
 from __future__ import annotations
@@ -15,12 +17,13 @@ import socket
 import subprocess
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import numpy as np
 
 SITES = ("site-1", "site-2", "site-3")
+RELAYED_SITE = SITES[-1]
 HOST = "127.0.0.1"
 PATIENCE_S = 600
 
@@ -31,7 +34,7 @@ import numpy as np
 def step(weights):
     with open(os.environ["BENCH_MARKS"], "a") as file:
         file.write("trained\\n")
-    return weights + 1
+    return weights + int(os.environ.get("BENCH_STEP", 1))
 """
 ROLEML_MODEL = """
 class Model:
@@ -50,14 +53,15 @@ class Model:
         self.params = dict(params)
 """
 ROLEML_SUBMIT = """
-import sys
+import os, sys
 import numpy as np
 from roleml import federated
 from counting import Model
 
+scoring = {"validation": 0, "test": 0} if "BENCH_ONLY_TRAINS" in os.environ else {"metric": "loss"}
 run = federated.train(Model, "rows.npz", model_args={"size": int(sys.argv[1])}, rounds=int(sys.argv[2]),
-    metric="loss", hub="study/alice.invitation", sign="keys/alice.key", fleet={"at_least": 3},
-    updates=sys.argv[3:] or None)
+    hub="study/alice.invitation", sign="keys/alice.key", fleet={"at_least": 3},
+    updates=sys.argv[3:] or None, **scoring)
 np.save("result.npy", run.model.get_params()["w"])
 """
 FLOWER_APP = """
@@ -133,10 +137,18 @@ def free_port() -> int:
 
 
 class Deployment(ABC):
-    """The programs of one system, which is installed for the interpreter `python`."""
+    """The programs of one system, which is installed for the interpreter `python`.
 
-    def __init__(self, python: str) -> None:
+    `open_relay` gets the server's port, and returns the port that `RELAYED_SITE` connects to instead.
+    """
+
+    #: the environment variables that adapt the system to a poor link
+    tuning: dict[str, str] = {}
+
+    def __init__(self, python: str, open_relay: Callable[[int], int] | None = None) -> None:
         self.python = python
+        self.open_relay = open_relay
+        self.timeout_s: float = PATIENCE_S
         self.started = {}
         self.environment = {
             key: each for key, each in os.environ.items() if not key.startswith("ROLEML_")
@@ -150,6 +162,8 @@ class Deployment(ABC):
             "BENCH_RESULT": os.path.abspath("result.npy"),
         }
         self.environment.pop("PYTHONDONTWRITEBYTECODE", None)  # else each process compiles its modules
+        if open_relay is not None:
+            self.environment["BENCH_ONLY_TRAINS"] = "1"
 
     @abstractmethod
     def set_up(self) -> None:
@@ -159,11 +173,20 @@ class Deployment(ABC):
         """Train a model with `size` weights, and write them to result.npy."""
         self.run(self.python, "submit.py", size, rounds)
 
+    def port_for(self, site: str, server_port: int) -> int:
+        """Return the port that a site connects to. Call it once for each site."""
+        if self.open_relay is not None and site == RELAYED_SITE:
+            return self.open_relay(server_port)
+        return server_port
+
     def start(self, name: str, *command: object) -> None:
+        environment = dict(self.environment)
+        if self.open_relay is not None:  # the mean is then 1 only if it includes the relayed site
+            environment["BENCH_STEP"] = str(len(SITES) if name == RELAYED_SITE else 0)
         with open(f"{name}.log", "wb") as log:
             self.started[name] = subprocess.Popen(
                 list(map(str, command)),
-                env=self.environment,
+                env=environment,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -173,7 +196,7 @@ class Deployment(ABC):
     def run(self, *command: object, name: str = "command") -> str:
         """Run a command to its end, and return its output."""
         self.start(name, *command)
-        code = self.started[name].wait(PATIENCE_S)
+        code = self.started[name].wait(self.timeout_s)
         text = Path(f"{name}.log").read_text()
         if code:
             raise RuntimeError(text[-2000:])
@@ -236,8 +259,10 @@ class RoleML(Deployment):
         self.start("hub", *roleml, "hub", "study/hub.yaml")
         for name in SITES:
             invitation = Path(f"study/{name}.invitation")
+            text = invitation.read_text()
             if not self.requires_secure_sums:
-                invitation.write_text(re.sub(r"(?m)^(requires|sites):.*\n", "", invitation.read_text()))
+                text = re.sub(r"(?m)^(requires|sites):.*\n", "", text)
+            invitation.write_text(text.replace(f"{HOST}:{secure}", f"{HOST}:{self.port_for(name, secure)}"))
             self.start(name, *roleml, "join", invitation, "--data", "rows.npz")
         for name in ("hub", *SITES):
             self.wait_for(name, "stands by")
@@ -260,6 +285,9 @@ class SecureRoleML(RoleML):
 
 
 class Flower(Deployment):
+    #: a private option: chunks of 256 KiB instead of 5 MiB, since a failed transfer repeats its chunk
+    tuning = {"FLWR_PRIVATE_MAX_ARRAY_CHUNK_SIZE": "262144"}
+
     def set_up(self) -> None:
         self.environment |= {
             "FLWR_HOME": os.getcwd(),
@@ -281,9 +309,8 @@ class Flower(Deployment):
         self.wait_for("link", "Uvicorn running|startup complete")
         for name in SITES:
             own = ("--host", HOST, "--port", free_port())
-            self.start(
-                name, "flower-supernode", "--superlink", f"{HOST}:{port}", "--root-certificates", ca, *own
-            )
+            server = f"{HOST}:{self.port_for(name, port)}"
+            self.start(name, "flower-supernode", "--superlink", server, "--root-certificates", ca, *own)
         for name in SITES:
             self.wait_for(name, "SuperNode ID")
             self.wait_for(name, "SuperExec")
@@ -293,14 +320,14 @@ class Flower(Deployment):
 
 
 class NVFlare(Deployment):
+    #: by default, it sends a chunk again after 5 s, which floods a slow link
+    tuning = {"NVFLARE_STREAMING_RETRY_WAIT": "300"}
+
     def set_up(self) -> None:
+        port = free_port()
         self.environment["NVFLARE_POC_WORKSPACE"] = os.path.abspath("poc")
         members = [
-            {
-                "name": "localhost",
-                "type": "server",
-                "fed_learn_port": free_port(),
-            },  # so it listens on loopback
+            {"name": "localhost", "type": "server", "fed_learn_port": port},  # so it listens on loopback
             {"name": "alice@study.example", "type": "admin", "role": "project_admin"},
             *({"name": name, "type": "client"} for name in SITES),
         ]
@@ -317,7 +344,13 @@ class NVFlare(Deployment):
         Path("counting.py").write_text(STEP + NVFLARE_CLIENT)
         Path("submit.py").write_text(NVFLARE_SUBMIT)
         self.run("nvflare", "poc", "prepare", "-i", "project.yml", "--force")
-        self.run("nvflare", "poc", "start", "-ex", "alice@study.example", "--no-wait", name="poc")
+        excluded = ("-ex", "alice@study.example", "-ex", RELAYED_SITE)
+        self.run("nvflare", "poc", "start", *excluded, "--no-wait", name="poc")
+        kit = Path("poc/study/prod_00", RELAYED_SITE, "startup")
+        settings = json.loads((kit / "fed_client.json").read_text())
+        settings["servers"][0]["service"]["target"] = f"localhost:{self.port_for(RELAYED_SITE, port)}"
+        (kit / "fed_client.json").write_text(json.dumps(settings))
+        self.start(RELAYED_SITE, "bash", kit / "sub_start.sh")
         log = Path("poc/study/prod_00/localhost/log.txt")
         end_s = time.monotonic() + PATIENCE_S
         while not (log.exists() and f"Total clients: {len(SITES)}" in log.read_text()):
