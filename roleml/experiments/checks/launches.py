@@ -120,7 +120,10 @@ def _shared_actor_settings(document: Mapping[str, Any], marks: Marks) -> Mapping
     for key in section:
         if key not in ("seed", "actor"):
             place = marks.key(("experiment", key))
-            logger.warning("%s: %r has no effect here; only 'roleml simulate' uses it", place, key)
+            users = (
+                "'roleml simulate' and 'roleml submit' use" if key == "result" else "'roleml simulate' uses"
+            )
+            logger.warning("%s: %r has no effect here; only %s it", place, key, users)
     return shared_keys(section)
 
 

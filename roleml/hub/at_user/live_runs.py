@@ -64,7 +64,8 @@ def convert_for_hub(experiment: Experiment, say: Callable[[str], object]) -> Exp
         profiles = experiment.config["profiles"]
         shared |= without_empty({key: profiles[0].get(key) for key in _ONLY_SHARED})
         config["profiles"] = [{"name": profile["name"]} for profile in profiles]
-        for key in ("roles", "relationships", "relationship_links"):
+        config["relationships"] = _members_by_actor(experiment)
+        for key in ("roles", "relationship_links"):
             config[key] = {profile["name"]: profile[key] for profile in profiles if profile.get(key)}
         config["roles"] = escaped(config["roles"])  # a list has no templates
     section["actor"] = shared
@@ -145,8 +146,18 @@ def _refuse_keys(experiment: Experiment) -> None:
                 text = f"at a hub, all actors share one {key!r}; move it to experiment: {{actor: ...}}"
                 problems.add((*path, key), text)
     problems.raise_if_any()
-    for path, keys in profiles:  # a run configuration would accept further forms of members
-        ActorBuilder().load_config(keys, experiment.marks and experiment.marks.below(path))
+
+
+def _members_by_actor(experiment: Experiment) -> dict[str, dict[str, list[str]]]:
+    """Return the members of a list's relationships in full. Only in a list does `actor` mean `actor/actor`."""
+    by_actor = {}
+    for position, profile in enumerate(experiment.config["profiles"]):
+        builder = ActorBuilder()
+        builder.load_config(profile, experiment.marks and experiment.marks.below(("profiles", position)))
+        by_actor[profile["name"]] = {
+            name: list(map(str, each)) for name, each in builder.relationships.items()
+        }
+    return by_actor
 
 
 def _may_have_run_method(role: Any) -> bool:

@@ -165,6 +165,8 @@ def read_run(folder: Path) -> RecordedRun:
     role = collector.role
     curves, main = name_curves(collector)
     result = run.result if isinstance(run.result, Mapping) else {}
+    if run.result_role:  # the integers of other results are rounds and counts of clients, not metrics
+        result = {name: float(value) if type(value) is int else value for name, value in result.items()}
     returned = {
         name: float(value) if name == MODEL_EPSILON or math.isfinite(float(value)) else math.nan
         for name, value in result.items()
