@@ -110,7 +110,9 @@ def update_study(arguments: argparse.Namespace) -> None:
     if new_keys and rules is not None:
         rules["trusts"] = (rules.get("trusts") or {}) | new_keys
         store_rules(folder, rules)
-    rules = _update_rules(arguments, members, rules, changes, without_file & sites)
+    # The rules of one's own machines cancel the safe ones, so a list of their keys would mislead.
+    sites_to_name = set() if is_own and rules else without_file & sites
+    rules = _update_rules(arguments, members, rules, changes, sites_to_name)
 
     steps: list[Step] = []
     site_steps: list[Step] = []

@@ -149,7 +149,7 @@ def _refuse_keys(experiment: Experiment) -> None:
 
 
 def _members_by_actor(experiment: Experiment) -> dict[str, dict[str, list[str]]]:
-    """Return the members of a list's relationships in full. Only in a list does `actor` mean `actor/actor`."""
+    """Return the members of a list's relationships in full, since only there `a` means `a/actor`."""
     by_actor = {}
     for position, profile in enumerate(experiment.config["profiles"]):
         builder = ActorBuilder()

@@ -93,6 +93,7 @@ def test_a_later_site_gets_the_same_settings_and_the_warning(init) -> None:
     assert_trusts_without_rules("pi3", keys_of("me", "boss"))
     assert WARNING in output
     assert "accept the keys" not in output
+    assert "min_count" not in output
     assert WARNING not in init("--rotate", "pi1")
 
 
