@@ -62,7 +62,7 @@ class Worker(rml.Role):
     @rml.Task(expand=True, concurrency=1)
     def adopt(self, _, version, data):
         step = version[1]
-        require((data == step).all(), f"version {version} is torn")
+        require(data.tobytes() == value_of(step, len(data)).tobytes(), f"version {version} is torn")
         require(version >= self.version, f"{self.id} gets version {version} after {self.version}")
         pause(step % 4 * self.step_s)
         self.version = version
@@ -85,8 +85,9 @@ class Boss(rml.Role):
         self.flushes = 0
         start_s, flushed = time.time(), (0, -1)
         for step in range(steps):
-            data[:] = step
+            data[:] = value_of(step, len(data))
             self.policy.publish({"version": (start_s, step)}, {"data": data})
+            data[:] = step
             if rng.random() < 0.25 and self.policy.flush(4 * step_s):
                 flushed = start_s, step
                 self.flushes += 1
@@ -137,6 +138,17 @@ class Boss(rml.Role):
         return [step for _, step in answers]
 
 
+class BossWithChanges(Boss):
+    policy = rml.LatestValue("worker", "adopt", changes=True)
+
+
+def value_of(step, length):
+    """Return the array of a version. Every tenth step changes all numbers, and the others a few."""
+    value = np.full(length, np.pi ** (step // 10))
+    value[step::50] = step
+    return value
+
+
 def array_length(seed):
     """Return the length of the array. A large one travels in chunks."""
     return 300_000 if seed % 5 == 4 else 100
@@ -163,6 +175,10 @@ class SimulatedBoss(Boss, rml.Runnable):
             "given_up": given_up,
         }
         print("history has passed:", json.dumps(outcome), flush=True)  # noqa: T201
+
+
+class SimulatedBossWithChanges(SimulatedBoss):
+    policy = BossWithChanges.policy
 
 
 class LonelyBoss(Boss, rml.Runnable):

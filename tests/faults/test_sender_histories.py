@@ -23,11 +23,12 @@ from roleml.shared.waiting import VIRTUAL_EPOCH_S
 from roleml.simulation.simulated_devices.outages import DETECTION_S
 from tests.actors import DEADLINE_S, Actors, in_thread, wait_until
 from tests.faults.proxy import Proxy
-from tests.faults.sender_workload import ATTEMPTS, STEPS, VIOLATION, Boss
+from tests.faults.sender_workload import ATTEMPTS, STEPS, VIOLATION, Boss, BossWithChanges
 from tests.programs import ROOT, run_program
 
 WORKLOAD = "tests.faults.sender_workload"
 WORKERS = 3
+with_and_without_changes = pytest.mark.parametrize("changes", [False, True], ids=["whole", "changes"])
 
 
 def check_blame(given_up, faults, delay_s):
@@ -85,13 +86,14 @@ def faults_of(device):
     return [(VIRTUAL_EPOCH_S + begin_s, VIRTUAL_EPOCH_S + end_s, number) for begin_s, end_s, number in faults]
 
 
-def simulate(folder, seeds, *, stored_tasks=False):
+def simulate(folder, seeds, *, stored_tasks=False, changes=False):
     """Run some histories, check them, and return the outcome of each."""
     profiles, devices = [], {}
+    boss_class = "SimulatedBossWithChanges" if changes else "SimulatedBoss"
     for seed in seeds:
         rng, workers = random.Random(seed), [f"w{seed}-{n}" for n in range(WORKERS)]
         options = {"seed": seed, "step_s": VIRTUAL_STEP_S, "calm_s": 500}
-        boss = {"boss": {"class": f"{WORKLOAD}.SimulatedBoss", "options": options}}
+        boss = {"boss": {"class": f"{WORKLOAD}.{boss_class}", "options": options}}
         members = {"worker": [f"{name}/worker" for name in workers]}
         profiles.append({"name": f"lab{seed}", "roles": boss, "relationships": members})
         if seed % 2:
@@ -121,17 +123,19 @@ def simulate(folder, seeds, *, stored_tasks=False):
     "first",
     [0, TOGETHER, *(pytest.param(n, marks=pytest.mark.long) for n in range(2 * TOGETHER, 500, TOGETHER))],
 )
-def test_histories_on_the_virtual_clock(tmp_path, first):
+@with_and_without_changes
+def test_histories_on_the_virtual_clock(tmp_path, first, changes):
     seeds = range(first, first + TOGETHER)
-    outcomes = simulate(tmp_path, seeds, stored_tasks=first // TOGETHER % 2 == 1)
+    outcomes = simulate(tmp_path, seeds, stored_tasks=first // TOGETHER % 2 == 1, changes=changes)
     assert sorted(each["seed"] for each in outcomes) == list(seeds)
     assert sum(each["lost_sessions"] for each in outcomes) > 0, "no fault has hit a running job"
     assert sum(each["flushes"] for each in outcomes) > 0, "no flush has succeeded"
 
 
-def test_the_same_seed_gives_the_same_history(tmp_path):
+@with_and_without_changes
+def test_the_same_seed_gives_the_same_history(tmp_path, changes):
     def calls(name):
-        simulate(tmp_path / name, [1])
+        simulate(tmp_path / name, [1], changes=changes)
         (file,) = (tmp_path / name).glob("runs/*/calls.jsonl")
         return file.read_text()
 
@@ -220,8 +224,10 @@ def cause_faults(seed, faults, suffer):
 
 @pytest.mark.posix
 @pytest.mark.parametrize("seed", [pytest.param(n, marks=pytest.mark.long) for n in range(20)])
-def test_histories_on_rabbitmq(tmp_path, broker_url, seed):
+@with_and_without_changes
+def test_histories_on_rabbitmq(tmp_path, broker_url, seed, changes):
     broker = urlsplit(broker_url)
+    boss_class = BossWithChanges if changes else Boss
 
     def url_of(proxy):
         login = broker.netloc.rpartition("@")[0]
@@ -238,7 +244,7 @@ def test_histories_on_rabbitmq(tmp_path, broker_url, seed):
 
         def start_boss():
             members = {"worker": [f"w{n}/worker" for n in range(WORKERS)]}
-            return actors.start("lab", {"boss": Boss()}, relationships=members).roles["boss"]
+            return actors.start("lab", {"boss": boss_class()}, relationships=members).roles["boss"]
 
         def all_have(step):
             for site in sites:

@@ -36,7 +36,8 @@ def fuzz(target: str, arguments: list[str]) -> None:
     """Fuzz one target in this process, which ends with it."""
     import atheris
 
-    with atheris.instrument_imports(include=["roleml.messaging", "roleml.core.actor.conditions"]):
+    readers = ["roleml.messaging", "roleml.core.actor.conditions", "roleml.core.actor.value_version"]
+    with atheris.instrument_imports(include=readers):
         from tests.fuzz.targets import TARGETS, checked
 
     run = TARGETS[target]

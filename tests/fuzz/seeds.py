@@ -28,7 +28,17 @@ from roleml.messaging.envelope import Answer, Envelope, Failure, FailureKind, Ki
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.headers import headers_of
 from roleml.messaging.signing import Seals
-from tests.fuzz.targets import EXCHANGES, KEYS, SIGNED_S, Address, Phase, Report, Right
+from tests.fuzz.targets import (
+    EXCHANGES,
+    KEYS,
+    SIGNED_S,
+    Address,
+    Phase,
+    Report,
+    Right,
+    history_of_changes,
+    latest_version,
+)
 
 __all__ = ["CORPUS", "seeds"]
 
@@ -109,6 +119,7 @@ def deep_lists(levels: int) -> bytes:
 
 def starting_points() -> dict[str, dict[str, bytes]]:
     bodies = {name: codec.encode(value).snapshot() for name, value in VALUES.items()}
+    history, _ = history_of_changes()
     plain = bodies["message"].to_frame()
     (sealed,) = Seals(b"another key, of no use", now=lambda: SIGNED_S).sealed([CALL], bodies["plain"])
     died = {
@@ -159,6 +170,11 @@ def starting_points() -> dict[str, dict[str, bytes]]:
             "pickle": records((encoded(headers_of(CALL)), Codec(allow_pickle=True).encode(range).to_frame())),
         },
         "conditions": {name: codec.encode(args).header for name, args in ARGS.items()},
+        "changes": {
+            name: codec.encode(latest_version(history, base)).to_frame()
+            for name, base in {"whole": 0, "patches": 1, "missing-base": 2}.items()
+        },
+        "patch": {"small-steps": b"\0\3|\1\2|", "long-gap-and-large-step": b"\xff\5|\xff|\0\x80"},
     }
 
 

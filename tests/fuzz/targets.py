@@ -23,8 +23,11 @@ import numpy as np
 import torch
 
 from roleml.core.actor.conditions import OPERATORS, Condition, check_conditions
+from roleml.core.actor.value_version import ValueVersion
 from roleml.messaging.codec import MAX_DEPTH, Body, Codec, register_dataclass, register_named_tuple
+from roleml.messaging.codec.patches import Patch, apply_patch
 from roleml.messaging.codec.types import load_row
+from roleml.messaging.codec.versions import History
 from roleml.messaging.envelope import Envelope, Failure
 from roleml.messaging.exceptions import DecodeError, EncodeError
 from roleml.messaging.filters import filter_of, passes, stamps_of
@@ -350,6 +353,56 @@ def conditions(data: bytes) -> None:
                     raise Violation(f"{name!r} equals {wanted!r:.100}, but is filtered out: {stamps!r:.200}")
 
 
+# -- changes of a latest value ----------------------------------------------------------------------------
+
+
+def history_of_changes() -> tuple[History, ValueVersion]:
+    """Return a history with three versions, and the first of them. It has each kind of entry."""
+    history, tied = History(), np.arange(600, dtype="<u2")
+    value = {"tied": [tied, tied], "odd": np.zeros(301, "u1"), "whole": np.zeros(2)}
+    history.add(codec.encode(value), needed_after=1)
+    first = codec.decode(codec.encode(latest_version(history, base=0)))
+    for step in (1, 1000):
+        tied[::280] += step
+        value["odd"][7] += 1
+        value["whole"] += np.pi
+        history.add(codec.encode(value), needed_after=1)
+    return history, first
+
+
+def latest_version(history: History, base: int) -> ValueVersion:
+    entries, _ = history.entries(base)
+    return ValueVersion("policy", "series", history.version, base, history.header, entries, history.crc)
+
+
+KEPT = history_of_changes()[1].rebuild(None)
+
+
+def changes(data: bytes) -> None:
+    """Rebuild a value from a frame with its changes, and from a kept version, which must stay as it is."""
+    before = KEPT.to_frame()
+    try:
+        version = codec.decode(Body.from_frame(data))
+        body = version.rebuild(KEPT) if isinstance(version, ValueVersion) else None
+    except DecodeError:
+        body = None
+    if KEPT.to_frame() != before:
+        raise Violation("a change has patched the kept version in place")
+    if body is not None and zlib.crc32(body.to_frame()) != version.crc:
+        raise Violation("a rebuilt value does not have its checksum")
+
+
+def patch(data: bytes) -> None:
+    """Apply gaps, steps and large steps to a block. They are compressed here, which a fuzzer cannot do."""
+    gaps, steps, large_steps = [*data.split(b"|", 2), b"", b""][:3]
+    for block in (np.zeros(1000, "<u2"), np.zeros(301, "u1")):
+        with suppress(DecodeError):
+            apply_patch(Patch(1, 0, zlib.compress(gaps), zlib.compress(steps), large_steps), block)
+            if np.count_nonzero(block) > len(steps):
+                raise Violation("a patch has changed more words than it has steps")
+
+
 TARGETS: dict[str, Target] = {
-    target.__name__: target for target in (frame, header, properties, chunks, seal, conditions)
+    target.__name__: target
+    for target in (frame, header, properties, chunks, seal, conditions, changes, patch)
 }

@@ -312,3 +312,32 @@ def test_an_only_member_never_rests_even_just_after_its_return(tmp_path):
     )
     assert (counts, rests) == ({"failed": 200}, [])
     assert seconds < 20  # on the virtual clock
+
+
+def test_a_link_takes_the_time_of_the_changes_that_it_carries(tmp_path):
+    source = """
+import numpy as np
+
+class Worker(rml.Role):
+    @rml.Task(expand=True, concurrency=1)
+    def adopt(self, caller, weights):
+        pass
+
+class Search(rml.Role, rml.Runnable):
+    policy = rml.LatestValue("worker", "adopt", changes=True)
+
+    def run(self):
+        time.sleep(5)
+        random = np.random.default_rng(0)
+        weights = random.integers(2**16, size=1_000_000, dtype="u2")
+        for _ in range(2):
+            weights[random.integers(len(weights), size=20_000)] += 1
+            begin_s, before = time.monotonic(), self.base.sent.nbytes
+            self.policy.publish({}, {"weights": weights})
+            self.policy.flush()
+            show([time.monotonic() - begin_s, self.base.sent.nbytes - before])
+"""
+    whole, change = simulate(tmp_path, source, "a", {"a": {"down_mbps": 0.08}})[0]
+    assert change[1] < whole[1] / 50
+    for seconds, nbytes in (whole, change):
+        assert seconds == pytest.approx(nbytes / 10_000, rel=0.05)

@@ -64,6 +64,7 @@ class ValueVersion(PayloadVersion):
             return None
         if body is None:
             return None
+        self.entries.clear()  # the request lives as long as its handler, and they may be a whole value
         try:
             return as_message(Codec().decode(body)), body
         except (DecodeError, TypeError) as error:  # its sender would take a DecodeError for an old release

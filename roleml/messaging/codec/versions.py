@@ -91,7 +91,7 @@ class History:
                 self._buffers[index] = self._update(self._buffers[index], words, needed_after)
             earlier.append(index)
         self.crc = 0
-        for part in whole_body(self.header, self.entries(None)[0]).parts():
+        for part in whole_body(self.header, self.entries(0)[0]).parts():
             self.crc = crc32(part, self.crc)
 
     def _update(self, buffer: Buffer | int, words: Memory, needed_after: int) -> Buffer:
@@ -113,14 +113,14 @@ class History:
         buffer.forget_patches(needed_after)
         return buffer
 
-    def entries(self, base: int | None) -> tuple[list[Any], list[Buffer]]:
-        """Return the entries for a receiver with the version `base`, and the buffers that they share."""
+    def entries(self, base: int) -> tuple[list[Any], list[Buffer]]:
+        """Return the entries that build on the version `base`, or on none for 0, and their buffers."""
         entries: list[Any] = []
         used = []
         for buffer in self._buffers:
             if isinstance(buffer, int):
                 entries.append(buffer)
-            elif base is not None and base >= buffer.since:
+            elif base >= buffer.since:
                 entries.append([list(patch) for patch in buffer.patches if patch.version > base])
             else:
                 entries.append(buffer.content)

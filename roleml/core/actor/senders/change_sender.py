@@ -34,6 +34,8 @@ logger = logging.getLogger("roleml.managers.task")
 
 #: The bases of a member that has no version, and of one that needs ordinary messages.
 _NOTHING, _ORDINARY = 0, -1
+#: The errors of a member that does not know the format, and of one without NumPy.
+_CANNOT_DECODE = (DecodeError.__name__, ModuleNotFoundError.__name__)
 
 
 class _Holding(NamedTuple):
@@ -84,7 +86,7 @@ class ChangeSender(ValueSender):
         from roleml.messaging.codec.versions import whole_body
 
         with self._history_lock:
-            entries, _ = self._history.entries(None)
+            entries, _ = self._history.entries(_NOTHING)
             file.writelines(whole_body(self._history.header, entries).parts())
 
     def _oldest_base(self) -> int:
@@ -116,7 +118,7 @@ class ChangeSender(ValueSender):
     def _lend_version(self, base: int) -> tuple[ValueVersion, list[Buffer]]:
         """Return the latest version for members with a base, and the buffers that its upload must release."""
         history, base = self._history, max(base, _NOTHING)
-        entries, buffers = history.entries(base or None)
+        entries, buffers = history.entries(base)
         for buffer in buffers:
             buffer.readers.append(None)
         version = ValueVersion(
@@ -210,5 +212,4 @@ def _base_after(delivery: Delivery, task: Pending) -> int | None:
         return delivery.version
     if NOT_KEPT in str(task.error):
         return _ORDINARY if delivery.base == _NOTHING else _NOTHING
-    is_unreadable = getattr(task.error, "remote_type", None) == DecodeError.__name__
-    return _ORDINARY if is_unreadable else None
+    return _ORDINARY if getattr(task.error, "remote_type", None) in _CANNOT_DECODE else None
