@@ -70,6 +70,7 @@ def test_each_time_in_the_table_of_costs_is_in_the_measurements_that_its_row_lin
 def test_the_readmes_commands_for_sites_are_among_the_tested_ones_of_the_manual() -> None:
     shown = set(command_lines(README, with_broker=True)) - set(commands("on RabbitMQ"))
     pages = (DOCS / "get-started/real-sites.md", DOCS / "deploy/hub.md")
+    shown = {line for line in shown if "hello.yaml" not in line}  # test_on_own_machines.py runs that one
     assert shown
     assert shown <= {line for page in pages for line in command_lines(page)}
 

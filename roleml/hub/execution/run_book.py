@@ -37,6 +37,8 @@ class _Entries:
     format: int = FORMAT
     #: for each actor that has been admitted: its roles with `run()`, and whether that has returned
     returned: dict[str, dict[str, bool]] = field(default_factory=dict)
+    #: by actor: the process that was last admitted, which may repeat its question
+    processes: dict[str, str] = field(default_factory=dict)
     #: the error of the first `run()` that has failed
     failure: str = ""
     result: Any = None
@@ -61,8 +63,6 @@ class RunBook:
         #: True if an earlier server has admitted an actor
         self.has_begun_before = bool(self._entries.returned)
         self._follow: Callable[[str], object] | None = None
-        #: by actor: the process that was last admitted, which may repeat its question
-        self._processes: dict[str, str] = {}
 
     def open(self, follow: Callable[[str], object]) -> None:
         """Admit actors from now on, each after ``follow(actor)`` has let the recorder follow it."""
@@ -80,8 +80,8 @@ class RunBook:
         self._follow(actor)
         with self._changed:
             before = self._entries.returned.get(actor, {})
-            is_new_process = self._processes.get(actor) != process
-            self._processes[actor] = process
+            is_new_process = self._entries.processes.get(actor) != process
+            self._entries.processes[actor] = process
             returned = {role: has_returned or before.get(role, False) for role, has_returned in runs.items()}
             self._entries.returned[actor] = returned
             self._save()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock, call
@@ -149,3 +150,66 @@ def test_a_run_warns_once_at_the_limit_of_exchanges_in_words_that_may_leave_a_si
     (warning,) = caplog.messages
     assert warning.endswith("are lost, since the broker's limit of exchanges is reached")
     assert Censor().log_line(warning) == warning
+
+
+LIVE = Assignment(1, "alice", "token", {"c1": "north"}, is_live=True)
+
+
+@pytest.fixture
+def live(monkeypatch: pytest.MonkeyPatch) -> tuple[Network, Wired]:
+    network = Network("embedded://", LIVE, ["c1", "c2", "server"], Mock())
+    network.follow(LIVE, ["c1", "c2"])
+    wired = Wired(network, "server", monkeypatch)
+    wired.transport.watch("c1")
+    wired.inner.reset_mock()
+    return network, wired
+
+
+def test_a_request_for_an_actor_without_a_site_is_returned_without_leaving(live: Any) -> None:
+    network, wired = live
+    present, absent = (Envelope(Kind.TASK, name, ("server", "r"), (name, "r"), "t") for name in ("c1", "c2"))
+    wired.transport.send([present, absent], BODY)
+    assert wired.inner.method_calls == [call.send([outer(network, present)], BODY)]
+    assert wired.actor.method_calls == [call.returned(absent, Absence.NO_ACTOR)]
+
+
+def test_a_site_that_is_given_up_loses_its_tasks_and_is_looked_for_at_its_return(live: Any) -> None:
+    network, wired = live
+    session = network.session("c1")
+    network.follow(replace(LIVE, given_up=["north"]), ["c1", "c2"])
+    assert network.absent == {"c1", "c2"}
+    network.follow(LIVE, ["c1", "c2"])
+    assert (network.absent, network.session("c1")) == ({"c2"}, session)
+    assert wired.actor.presence.call_args_list == [call("c1", Presence.GIVEN_UP), call("c1", Presence.READY)]
+
+
+@pytest.mark.parametrize("site", ["south", "north"])
+def test_the_earlier_place_of_a_moved_actor_is_refused_even_at_the_same_site(live: Any, site: str) -> None:
+    network, wired = live
+    wired.transport.follow(("c1", "r"), "done", 5)
+    task = Envelope(Kind.TASK, "id", ("c1", "r"), ("server", "r"), "put")
+    from_earlier_place = outer(network, task)
+    wired.inner.reset_mock()
+    network.follow(replace(LIVE, hosts={"c1": site}, moves={"c1": 2}), ["c1", "c2"])
+    session = network.session("c1")
+    assert session.startswith(f"{site}.@")
+    assert wired.inner.method_calls == [
+        call.watch(session),
+        call.follow((session, "r"), "done" + network.suffix, 5),
+    ]
+    wired.transport.deliver(from_earlier_place, BODY)
+    wired.transport.deliver(from_earlier_place._replace(kind=Kind.RESULT), BODY)
+    wired.transport.deliver(outer(network, task), BODY)
+    assert wired.actor.deliver.call_args_list == [call(task, BODY)]
+    assert [each.args[0][0].answer for each in wired.inner.send.call_args_list] == [Answer.FAILURE]
+
+
+def test_a_move_that_an_outage_has_interrupted_is_completed_later(live: Any) -> None:
+    network, wired = live
+    moved = replace(LIVE, hosts={"c1": "south"}, moves={"c1": 1})
+    wired.inner.watch.side_effect = [MsgConnectionError("the broker is away"), None]
+    with pytest.raises(MsgConnectionError):
+        network.follow(moved, ["c1"])
+    assert "c1" in network.absent
+    network.follow(moved, ["c1"])
+    assert (network.absent, network.actors[network.session("c1")]) == ({"c2"}, "c1")

@@ -21,7 +21,7 @@ from roleml.hub.common.messages import HUB, LOCKED_OUT, Activity, Assignment, fr
 from roleml.hub.common.site_use import SANDBOX, Use
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.execution import supervisor as module
-from roleml.hub.execution.job import AT_LIMIT, BROKER, DECLARED, END, JOB, SUBMISSION, Job
+from roleml.hub.execution.job import AT_LIMIT, BROKER, DECLARED, END, JOB, SUBMISSION, Job, read_assignment
 from roleml.hub.execution.login_watch import LoginWatch
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.run_files import personal_model_folder, scores_file
@@ -467,3 +467,37 @@ def test_the_hub_outlives_the_damaged_results_of_a_run(machine: Machine, files: 
         file.write_text(text)
     machine.begin(name=HUB)
     assert (len(machine.started), list(machine.folder.glob("parts/*"))) == (1, [])
+
+
+LIVE = replace(ONE, is_live=True)
+
+
+def test_the_process_of_a_live_run_reads_changes_of_other_sites_without_a_restart(machine: Machine) -> None:
+    machine.begin(LIVE)
+    hosts = {"client1": "north", "client2": "west"}
+    changed = replace(LIVE, hosts=hosts, moves={"client2": 1}, given_up=["west"], min_counts={"west": 5})
+    machine.want(changed)
+    (process,) = machine.started
+    assert (process.signals, vars(read_assignment(process.folder))) == ([], vars(changed))
+
+
+@pytest.mark.parametrize("was_off", [False, True])
+@pytest.mark.parametrize("place", ["client1", "client2"])
+def test_a_site_that_gets_an_actor_after_it_has_lost_one_begins_anew(
+    machine: Machine, place: str, was_off: bool
+) -> None:
+    machine.begin(LIVE)
+    checkpoint = machine.started[0].folder / "client1.checkpoint"
+    checkpoint.touch()
+    again = replace(LIVE, hosts={"client1": "west", place: "north"}, moves={"client1": 2})
+    if was_off:
+        machine.begin(again)
+    else:
+        machine.want(again)
+        assert machine.started[0].signals == [END]
+        machine.end(0)
+        machine.after(0)
+    machine.after(0)
+    assert (len(machine.started), checkpoint.exists()) == (2, False)
+    machine.after(5)
+    assert not machine.started[1].signals

@@ -15,7 +15,7 @@ from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.login import login
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.signatures import public_key
-from roleml.hub.common.submission import SCRIPT_FILE, Study, Submission
+from roleml.hub.common.submission import LIVE_RUNS, SCRIPT_FILE, Study, Submission
 from roleml.hub.site_rules.policy import refusal_reason, with_local_paths
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.shared import file_names
@@ -385,3 +385,26 @@ def test_a_windows_site_refuses_a_script_even_if_it_is_trusted(monkeypatch, tmp_
     assert judged(submission, trusts=trusts) == ""
     monkeypatch.setattr("roleml.hub.site_rules.policy.has_posix", lambda: False)
     assert "needs WSL" in judged(submission, trusts=trusts)
+
+
+@pytest.mark.extra  # signatures
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ({}, ""),
+        ({"max_seconds": 60}, ""),
+        ({"sites": ["north", "south"]}, "it answers only in secure sums, and an elastic run may change"),
+        ({"verify_keys": False}, "it answers only in secure sums"),
+        ({"approve": True}, "it has the rule 'approve'"),
+        ({"min_count": 5}, "it has the rule 'min_count'"),
+    ],
+)
+def test_a_site_with_keys_approvals_or_rules_for_its_data_refuses_an_elastic_run(
+    tmp_path: Path, settings: dict[str, Any], reason: str
+) -> None:
+    config = {"profiles": [{"name": "w1"}], "roles": {"w1": {"r": "epoch"}}, "fleet": {"elastic": True}}
+    run = Study("app", config, ["w1"], needs=[LIVE_RUNS])
+    trusts = {"alice": public_key(tmp_path, "alice")}
+    found = judged(Submission.of(run, tmp_path / "alice.key"), trusts=trusts, **settings)
+    assert (bool(found), found.startswith(reason)) == (bool(reason), True), found
+    assert judged(Submission.of(run), **settings) == "an elastic run needs a signature"

@@ -1,0 +1,136 @@
+"""The examples of `WorkerPool` and `LatestValue` at a hub, with the files and roles that they simulate."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+import signal
+from contextlib import ExitStack
+
+import pytest
+
+from examples.tools import rl_plot
+from examples.tools.table import EXAMPLES_FOLDER
+from roleml.hub.at_user.client import connect
+from roleml.library.recorder.entries import RECORD, RecordReader
+from tests.actors import wait_until
+from tests.broker.fixtures import vhost_on
+from tests.cli.test_broker_up import port_for_both
+from tests.examples.test_rl_and_pipeline import (
+    COUNT,
+    MODEL,
+    copy_pipeline,
+    save_tiny_model,
+    text_of_whole_model,
+)
+from tests.hub.live_world import stored_run
+from tests.hub.world import world_on
+from tests.manual import DOCS, command_lines, write_named_blocks
+from tests.programs import ROOT, Program, run_program
+
+pytestmark = [pytest.mark.long, pytest.mark.extra]
+
+PAGE = DOCS / "deploy" / "own-machines.md"
+
+
+class Lab(ExitStack):
+    """A folder in which the commands of the manual's page run, with a broker that has TLS."""
+
+    def __init__(self, folder):
+        super().__init__()
+        self.folder = folder
+        self.environment = {"XDG_DATA_HOME": str(folder / "data")}
+        self.programs = {}
+
+    def command(self, beginning):
+        """Return the words of the page's first command that begins like this."""
+        line = next(line for line in command_lines(PAGE) if line.startswith(beginning))
+        return shlex.split(line.replace("hub.lab.example", "localhost"))
+
+    def run(self, *words):
+        code, output = run_program(self.folder, *words, **self.environment)
+        assert code == 0, output
+        return output
+
+    def start(self, name):
+        words = (
+            self.command("roleml hub lab") if name == "hub" else ["roleml", "join", f"lab/{name}.invitation"]
+        )
+        self.programs[name] = self.enter_context(Program(self.folder, *words, **self.environment))
+        self.programs[name].line_with("stands by")
+
+    def kill(self, name):
+        self.programs[name].kill()
+        assert self.programs[name].end() == -signal.SIGKILL
+
+
+@pytest.mark.broker
+@pytest.mark.timeout(1200)
+def test_the_learner_reaches_its_goal_with_a_late_site_a_replaced_one_and_a_killed_hub(tmp_path):
+    shutil.copytree(EXAMPLES_FOLDER / "rl", tmp_path / "examples" / "rl")
+    with Lab(tmp_path) as lab:
+        lab.callback(lab.run, "roleml", "broker", "down", "--host", "localhost", "--delete")
+        lab.run(*lab.command("roleml broker up"), "--port", str(port_for_both()))
+        lab.run(*lab.command("roleml hub init lab --own-machines"))
+        assert "amqps://" in (tmp_path / "lab/pi1.invitation").read_text()
+        for name in ("hub", "pi1", "pi2", "pi3"):
+            lab.start(name)
+        client = lab.enter_context(connect(str(tmp_path / "lab/me.invitation")))
+        # Slower steps leave time for the faults, and the spare site does not wait for half a minute.
+        settings = ["--set", "step_s=0.004", "--set", "fleet.wait_s=2"]
+        submit = [word for word in lab.command("roleml submit") if word != "--watch"]
+        assert "actors at the hub: center" in lab.run(*submit, *settings)
+
+        def recorded(name):
+            files = list(tmp_path.glob(f"**/runs/1/{RECORD}"))
+            entries = [entry for file in files for entry in RecordReader(file).new()]
+            return [entry.step for entry in entries if name in entry.values]
+
+        wait_until(lambda: recorded("mean_return"))
+        (vacant,) = {"fast1", "fast2", "killed", "slow"} - client.view(1).hosts.keys()
+        lab.run(*lab.command("roleml hub init lab --sites"))
+        lab.start("pi4")
+        wait_until(lambda: recorded(f"lag_{vacant}"))
+
+        lab.run("roleml", "hub", "init", "lab", "--sites", "pi5")
+        lab.start("pi5")
+        (replaced,) = [actor for actor, site in client.view(1).hosts.items() if site == "pi1"]
+        lab.kill("pi1")
+        wait_until(lambda: client.view(1).hosts[replaced] == "pi5")
+        episodes = len(recorded(f"lag_{replaced}"))
+        wait_until(lambda: len(recorded(f"lag_{replaced}")) > episodes)
+
+        version_at_kill = max(recorded("mean_return"))
+        assert client.view(1).awaited_runs
+        lab.kill("hub")
+        lab.start("hub")
+        watched = lab.run("roleml", "watch", "1", "--broker", "lab/me.invitation")
+        assert "waiting for run() of center/learner" in watched
+        lab.run(*lab.command("roleml fetch"))
+
+        write_named_blocks(tmp_path, ROOT / "README.md")
+        (of_readme,) = [line for line in command_lines(ROOT / "README.md") if "submit hello.yaml" in line]
+        assert "finished" in lab.run(*of_readme.split())
+
+    (folder,) = [file.parent for file in tmp_path.glob("runs/*config*/run.json")]
+    result = json.loads((folder / "run.json").read_text())["result"]
+    assert result["mean_return"] >= 475
+    versions = [entry.step for entry in RecordReader(folder / RECORD).new() if "mean_return" in entry.values]
+    assert max(versions) == result["episodes"] / 8 > version_at_kill
+    # The kill may come between a step's entry and its checkpoint, or before the entry is recorded.
+    assert abs(len(versions) - max(versions)) <= 1
+    assert versions == sorted(versions)
+    assert versions[0] == 1
+    curve = rl_plot.read_curves(folder / "record.csv")["mean_return"]
+    assert curve[-1][1] == pytest.approx(result["mean_return"])
+    assert "mean_return" in (folder / "report.html").read_text(encoding="utf-8")
+
+
+def test_the_pipeline_gives_the_whole_models_text_with_its_replicas_on_sites(broker_node, tmp_path):
+    save_tiny_model(tmp_path / "tiny")
+    copy_pipeline(tmp_path / "pipeline", MODEL, str(tmp_path / "tiny"))
+    with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, tmp_path, ["pi1", "pi2"]) as world:
+        world.start_all("hub", "pi1", "pi2")
+        run = stored_run(world, world.submit(tmp_path / "pipeline" / "config.yaml"))
+    assert run["result"] == {"text": text_of_whole_model(tmp_path / "tiny", COUNT)}

@@ -1,0 +1,158 @@
+"""Lists of actors as a hub's runs, on real processes: their end, their record, and their crashes."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+from roleml.hub.common.status_text import explain_state
+from roleml.library.recorder.entries import RECORD, read_record
+from roleml.library.recorder.record import gaps_of
+from tests.broker.fixtures import vhost_on
+from tests.hub.live_world import Application, logs_of, stored_run
+from tests.hub.world import world_on
+from tests.programs import run_program
+
+pytestmark = pytest.mark.extra  # signatures
+
+SITES = ["pi1", "pi2"]
+RESULT = {"result": "center/role"}
+
+
+@pytest.fixture(scope="module")
+def shared_world(broker_node, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("live")
+    with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, folder, SITES) as world:
+        yield world
+
+
+@pytest.fixture
+def world(shared_world):
+    programs = shared_world.programs
+    shared_world.start_all(
+        *(name for name in ("hub", *SITES) if name not in programs or programs[name].poll() is not None)
+    )
+    yield shared_world
+    client = shared_world.clients.get("alice")
+    if client is not None:
+        for run in client.overview().runs:
+            client.stop_run(run.number)
+        client.base.stop()
+        del shared_world.clients["alice"]
+
+
+def game(folder, seed, held=()):
+    roles = {"center": "Referee", "player1": "Player", "player2": "Player"}
+    return Application(folder, roles, held, experiment={**RESULT, "seed": seed}, wait_for_members_s=60)
+
+
+def test_a_list_ends_with_its_last_run_and_has_its_simulations_result_and_a_whole_record(world, tmp_path):
+    app = game(tmp_path / "app", seed=5, held=["player2"])
+    number = world.submit(app.file)
+    view = world.seen(number, lambda view: view.awaited_runs == ["player2/role"])
+    assert "waiting for run() of player2/role" in explain_state(view)
+    app.release("player2")
+    run = stored_run(world, number)
+    folder = world.result(number)
+    entries = {(each.source.actor_name, each.step) for each in read_record(folder / RECORD)}
+    assert entries == {(actor, step) for actor in ("center", "player1", "player2") for step in range(200)}
+    assert not gaps_of(folder)
+    (first,), (second,) = app.traces("draws-player1"), app.traces("draws-player2")
+    assert all(one != other for one, other in zip(first, second, strict=True))
+
+    code, output = run_program(app.folder, "roleml", "simulate", "app.yaml", "-o", "simulated")
+    assert code == 0, output
+    assert f'"sum": {run["result"]["sum"]}' in (app.folder / "simulated/run.json").read_text()
+
+
+@pytest.mark.long
+def test_a_second_run_has_the_new_code_and_no_message_of_the_first_and_its_seed_decides(world, tmp_path):
+    app = game(tmp_path / "app", seed=5, held=["player1"])
+    (app.folder / "leave-a-task").touch()
+
+    def edition_of_run(remembered):
+        app.hold("player1")
+        number = world.submit(app.file)
+        world.until(lambda: len(app.traces("remembered")) >= remembered)
+        app.release("player1")
+        return stored_run(world, number)["result"]["edition"]
+
+    assert edition_of_run(1) == "first"
+    module = app.folder / "live_roles.py"
+    module.write_text(module.read_text().replace('EDITION = "first"', 'EDITION = "second"'))
+    assert edition_of_run(2) == "second"
+    app.file.write_text(app.file.read_text().replace("seed: 5", "seed: 6"))
+    edition_of_run(3)
+    assert app.traces("remembered") == ["first", "second", "second"]
+    first, same_seed, other_seed = app.traces("draws-player1")
+    assert first == same_seed
+    assert set(first).isdisjoint(other_seed)
+
+
+@pytest.mark.parametrize("failing", ["center", "worker1"])
+def test_a_failed_run_method_fails_the_run_although_another_goes_on(world, tmp_path, failing):
+    roles = {"center": "Sleeper", "worker1": "Sleeper", failing: "Failing"}
+    view = world.ended(world.submit(Application(tmp_path / "app", roles, held=roles).file))
+    assert view.state == "failed"
+    assert f"run() of {failing}/role failed: ValueError: the sensor is missing" in view.refusals["hub"]
+
+
+@pytest.mark.long
+def test_a_value_that_is_no_result_fails_the_run(world, tmp_path):
+    app = Application(tmp_path / "app", {"center": "Sleeper", "worker1": "Sleeper"}, experiment=RESULT)
+    view = world.ended(world.submit(app.file))
+    assert view.state == "failed"
+    assert "cannot be the run's result: it is None" in view.refusals["hub"]
+
+
+@pytest.mark.long
+def test_a_returned_run_is_not_repeated_and_leaves_its_result_state_and_values(world, tmp_path):
+    roles = {"center": "Publisher", "worker1": "Listener", "worker2": "Sleeper"}
+    app = Application(tmp_path / "app", roles, held=["worker1"], experiment=RESULT)
+    number = world.submit(app.file)
+    world.seen(number, lambda view: view.awaited_runs == ["worker1/role"] and len(app.traces("began")) == 3)
+    for name in ("hub", *SITES):
+        world.end(name)
+    app.release("worker1")
+    world.start_all("hub", "pi1")  # the run no longer needs pi2
+    assert stored_run(world, number)["result"] == {"published": 7}
+    assert sorted(app.traces("began")) == ["center", "worker1", "worker1", "worker2"]
+    assert app.traces("heard") == [{"version": 7, "array": [0, 1, 2, 3, 4], "answer": 42}]
+    assert "run() of worker1/role was interrupted, and starts from scratch" in logs_of(world, number)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
+def test_an_interrupted_run_begins_again_from_its_checkpoint(world, tmp_path, how):
+    app = Application(tmp_path / "app", {"center": "Sleeper", "worker1": "Counter"}, held=["worker1"])
+    number = world.submit(app.file)
+    world.until(lambda: app.traces("steps") == [1])
+    world.end("pi1", how)
+    app.release("worker1")
+    world.start_all("pi1")
+    stored_run(world, number)
+    assert (app.traces("steps"), app.traces("began")) == ([1, 2], ["center"])
+    assert "interrupted" not in logs_of(world, number)
+
+
+@pytest.mark.long
+def test_a_run_ends_without_a_site_that_is_given_up_and_its_server_does_not_restart(world, tmp_path):
+    roles = {"center": "Sleeper", "worker1": "Sleeper", "worker2": "Sleeper"}
+    app = Application(tmp_path / "app", roles, held=roles, fleet={"at_least": 1, "wait_s": 1})
+    number = world.submit(app.file)
+    world.until(lambda: len(app.traces("began")) == 3)
+    world.end("pi2")
+    world.seen(number, lambda view: view.awaited_runs == ["center/role", "worker1/role"])
+    app.release("center", "worker1")
+    stored_run(world, number)
+    assert len(app.traces("began")) == 3
+    assert world.ended(number).reason == "it went on without pi2"
+    assert "the run ends before run() of worker2/role has returned" in logs_of(world, number)
+
+
+@pytest.mark.long
+def test_a_run_ends_although_its_roles_stop_their_own_actors(world, tmp_path):
+    app = Application(tmp_path / "app", {"center": "Quitter", "worker1": "Quitter"})
+    stored_run(world, world.submit(app.file))
+    assert sorted(app.traces("began")) == ["center", "worker1"]
