@@ -176,7 +176,8 @@ class Squarer(Traced, rml.Runnable):
             except rml.CallerError:
                 self.trace("refused", [self.profile.name, self.own_place()])
             except rml.HandlerError as error:
-                assert error.lost, error
+                if not error.lost:
+                    raise
             time.sleep(0.1)
 
 

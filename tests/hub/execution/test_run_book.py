@@ -49,7 +49,7 @@ def test_the_run_waits_for_an_actor_that_has_not_asked_and_for_each_run(tmp_path
     with pytest.raises(WaitsError):
         end_of(book)
     book.admit("worker1", "p", RUNNING, [])
-    with pytest.raises(WaitsError, match="^worker1/role$"):
+    with pytest.raises(WaitsError, match=r"^worker1/role$"):
         end_of(book)
     book.record_end("worker1", "role", "")
     assert end_of(opened(tmp_path)) == {"score": 1}
