@@ -123,7 +123,7 @@ class Lab:
 
     def follow_advice(self, output: str) -> None:
         (command,) = set(re.findall(r"WARNING .* use '(configure [^']+)'", output))
-        assert "WARNING" not in self.type(command)
+        assert "use 'configure" not in self.type(command)
 
     def fit(self) -> int:
         return int(self.type("call server fit", "weight=").rpartition("weight=")[2])
@@ -174,6 +174,7 @@ def test_three_experiments_in_turn_end_like_those_on_fresh_actors(
     assert "board3 gets its part when" in lab.type(f"attach {lab.write_run(rate=1)}", "attach completed")
     lab.release()
     lab.boot("board3")
+    lab.programs["conductor"].line_with("deployed the roles of board3")
     lab.programs["server"].line_with("fit has ended")
     assert int((lab.folder / "server/weights").read_text()) == first
 

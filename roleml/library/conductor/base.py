@@ -270,6 +270,8 @@ class Conductor(Role, Runnable):
 
         The commands ``configure`` and ``attach`` call this. It raises the same errors as `configure`.
         """
+        if self.id not in self.ctx.relationships.optional_members("manager"):  # `run` may not have begun
+            self.take_charge()
         if needs_expansion(spec, self.profile.name):
             spec = self.__expand(spec)
         leftovers = self.__leftovers if Conductor.checks_actors.of(self) else None

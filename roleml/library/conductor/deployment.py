@@ -226,8 +226,22 @@ class Deployment:
     def _complete_pending(self) -> list[str]:
         """Deploy to the actors that lack a part, and return them. Then add them to running relationships."""
         self._states = {}
-        self._at_once(self._record_state, [*self._first, *self._rest])
+        absent: dict[str, RoleInteractionError] = {}
+
+        def ask(actor: str) -> None:
+            try:
+                self._states[actor] = self._ask_for_state(actor)
+            except RoleInteractionError as error:
+                absent[actor] = error
+
+        self._at_once(ask, [*self._first, *self._rest])
         self._require_same_roles(sorted(self._states.keys() & self._pending))
+        self._pending.update(absent)
+        for actor, error in sorted(absent.items()):
+            is_offline = isinstance(error, HandlerError) and error.lost
+            logger.warning(
+                "%s gets its part when it %s", actor, "is online" if is_offline else f"restarts: {error}"
+            )
         self._warn_of_checkpoints(self._states)
         lacking = list(filter(self._lacks_something, self._states))
         running = list(filter(self._is_running, self._states))
@@ -238,13 +252,6 @@ class Deployment:
         finally:
             self._check_code(self._states)
         return lacking
-
-    def _record_state(self, actor: str) -> None:
-        try:
-            self._states[actor] = self._ask_for_state(actor)
-        except RoleInteractionError as error:
-            self._pending.add(actor)
-            logger.warning("%s gets its part when it is online: %s", actor, error)
 
     def _ask_for_state(self, actor: str) -> DeploymentState:
         with suppress(ChannelNotFoundError):  # an earlier version
