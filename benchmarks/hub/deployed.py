@@ -39,7 +39,7 @@ from pathlib import Path
 
 import numpy as np
 
-from benchmarks.hub.deployments import SITES, Deployment, Flower, NVFlare, RoleML, SecureRoleML
+from benchmarks.hub.deployments import MOST_NOISE, SITES, Deployment, Flower, NVFlare, RoleML, SecureRoleML
 from benchmarks.hub.descendants import ending_descendants, require_loopback
 from benchmarks.hub.links import LINKS, Link, Relay
 from benchmarks.rows import Row, at_most, report, write
@@ -72,7 +72,8 @@ def time_run(deployment: Deployment, size: int, rounds: int = ROUNDS) -> float:
         raise IncompleteRunError(f"ended after {seconds:.0f} s without a model")
     trainings = len(Path("marks").read_text().splitlines())
     weights = np.load("result.npy")
-    if trainings != rounds * len(SITES) or weights.size != size or not np.allclose(weights, rounds):
+    has_all_steps = np.allclose(weights, rounds, atol=MOST_NOISE)
+    if trainings != rounds * len(SITES) or weights.size != size or not has_all_steps:
         raise IncompleteRunError(f"after {seconds:.0f} s, {trainings} trainings gave the weights {weights}")
     return seconds
 
@@ -129,6 +130,7 @@ def median_seconds_on_link(
             print(
                 f"  {times[-1]:.1f} s; {relay.describe_traffic()}; load {os.getloadavg()[0]:.1f}", flush=True
             )
+            relay.require_whole_models()
     return statistics.median(times) if len(times) == turns else None
 
 

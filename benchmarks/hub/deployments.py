@@ -4,6 +4,7 @@ Each has TLS and its default intervals, and all but `SecureRoleML` take the plai
 current folder.
 
 With a relay, the last site connects through it, and RoleML skips its validation and test, like the peers.
+The first weights are then random, since Flower sends equal chunks only once.
 """
 
 from __future__ import annotations
@@ -36,10 +37,21 @@ def step(weights):
         file.write("trained\\n")
     return weights + int(os.environ.get("BENCH_STEP", 1))
 """
+#: The random first weights are below this.
+MOST_NOISE = 0.25
+FIRST_WEIGHTS = f"""
+import os
+import numpy as np
+
+def first_weights(size):
+    if "BENCH_RELAY" in os.environ:
+        return {MOST_NOISE} * np.random.default_rng(0).random(size, "f")
+    return np.zeros(size, "f")
+"""
 ROLEML_MODEL = """
 class Model:
     def __init__(self, size):
-        self.params = {"w": np.zeros(size, "f")}
+        self.params = {"w": first_weights(size)}
     def train(self, batches, **options):
         for _ in batches:
             pass
@@ -58,7 +70,7 @@ import numpy as np
 from roleml import federated
 from counting import Model
 
-scoring = {"validation": 0, "test": 0} if "BENCH_ONLY_TRAINS" in os.environ else {"metric": "loss"}
+scoring = {"validation": 0, "test": 0} if "BENCH_RELAY" in os.environ else {"metric": "loss"}
 run = federated.train(Model, "rows.npz", model_args={"size": int(sys.argv[1])}, rounds=int(sys.argv[2]),
     hub="study/alice.invitation", sign="keys/alice.key", fleet={"at_least": 3},
     updates=sys.argv[3:] or None, **scoring)
@@ -81,7 +93,7 @@ def train(message, context):
 
 @server.main()
 def main(grid, context):
-    first = ArrayRecord([np.zeros(context.run_config["size"], "f")])
+    first = ArrayRecord([first_weights(context.run_config["size"])])
     mean = FedAvg(fraction_evaluate=0.0, min_train_nodes=3, min_available_nodes=3)
     result = mean.start(grid=grid, initial_arrays=first, num_rounds=context.run_config["rounds"])
     np.save(os.environ["BENCH_RESULT"], result.arrays.to_numpy_ndarrays()[0])
@@ -114,7 +126,7 @@ from nvflare.app_common.np.recipes.fedavg import NumpyFedAvgRecipe
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
 folder = tempfile.mkdtemp(dir=".")
-np.save("first.npy", np.zeros(int(sys.argv[1]), "f"))
+np.save("first.npy", first_weights(int(sys.argv[1])))
 NumpyFedAvgRecipe(name="counting", initial_ckpt=str(Path("first.npy").absolute()), min_clients=3,
     num_rounds=int(sys.argv[2]), train_script="counting.py").export(folder)
 kit = Path("poc/study/prod_00/alice@study.example").absolute()
@@ -163,7 +175,7 @@ class Deployment(ABC):
         }
         self.environment.pop("PYTHONDONTWRITEBYTECODE", None)  # else each process compiles its modules
         if open_relay is not None:
-            self.environment["BENCH_ONLY_TRAINS"] = "1"
+            self.environment["BENCH_RELAY"] = "1"
 
     @abstractmethod
     def set_up(self) -> None:
@@ -254,7 +266,7 @@ class RoleML(Deployment):
         self.administrator = ("--broker", url, "--management", f"http://{HOST}:{port + 10000}")
         self.invite("study", SITES)
         np.savez("rows.npz", x=np.random.default_rng(0).normal(size=(200, 4)), y=np.arange(200) % 2)
-        Path("counting.py").write_text(STEP + ROLEML_MODEL)
+        Path("counting.py").write_text(STEP + FIRST_WEIGHTS + ROLEML_MODEL)
         Path("submit.py").write_text(ROLEML_SUBMIT)
         self.start("hub", *roleml, "hub", "study/hub.yaml")
         for name in SITES:
@@ -302,7 +314,7 @@ class Flower(Deployment):
             f'address = "{HOST}:{port}"\nroot-certificates = "{ca}"\n'
         )
         Path("app").mkdir()
-        Path("app/counting.py").write_text(STEP + FLOWER_APP)
+        Path("app/counting.py").write_text(STEP + FIRST_WEIGHTS + FLOWER_APP)
         Path("app/pyproject.toml").write_text(FLOWER_PROJECT)
         tls = ("--ssl-ca-certfile", ca, "--ssl-certfile", certificate, "--ssl-keyfile", key)
         self.start("link", "flower-superlink", "--host", HOST, "--port", port, *tls)
@@ -342,7 +354,7 @@ class NVFlare(Deployment):
         project["builders"][1]["args"] = {"config_folder": "config"}
         Path("project.yml").write_text(json.dumps(project))
         Path("counting.py").write_text(STEP + NVFLARE_CLIENT)
-        Path("submit.py").write_text(NVFLARE_SUBMIT)
+        Path("submit.py").write_text(FIRST_WEIGHTS + NVFLARE_SUBMIT)
         self.run("nvflare", "poc", "prepare", "-i", "project.yml", "--force")
         excluded = ("-ex", "alice@study.example", "-ex", RELAYED_SITE)
         self.run("nvflare", "poc", "start", *excluded, "--no-wait", name="poc")

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 
 from tests.faults.proxy import Proxy
 
+WEIGHT_BYTES = 4
+
 
 @dataclass(frozen=True)
 class Link:
@@ -50,6 +52,12 @@ class Relay(ExitStack):
         """Count the bytes from zero, also those until the next reset."""
         for direction in (self.proxy.up, self.proxy.down):
             direction.nbytes = direction.bytes_since_reset = 0
+
+    def require_whole_models(self) -> None:
+        """Fail if a system has saved traffic, so that it has done less work than the others."""
+        least_bytes = self.link.rounds * self.link.size * WEIGHT_BYTES
+        if min(self.proxy.up.nbytes, self.proxy.down.nbytes) < least_bytes:
+            raise RuntimeError(f"the link carried less than {least_bytes} bytes: {self.describe_traffic()}")
 
     def describe_traffic(self) -> str:
         return f"{self.proxy.down.nbytes / 1e6:.2f} MB down, {self.proxy.up.nbytes / 1e6:.2f} MB up"

@@ -29,7 +29,7 @@ import numpy as np
 from safetensors.numpy import load_file
 
 from benchmarks.hub.deployed import MODELS, REST_S, ROUNDS
-from benchmarks.hub.deployments import ROLEML_MODEL, SITES, RoleML
+from benchmarks.hub.deployments import FIRST_WEIGHTS, ROLEML_MODEL, SITES, RoleML
 from benchmarks.hub.descendants import descendants, ending_descendants, require_loopback
 from benchmarks.rows import Row, at_most, report, write
 
@@ -135,7 +135,7 @@ def main() -> None:
     with ending_descendants():
         deployment = RoleML(sys.executable)
         deployment.set_up()
-        Path("counting.py").write_text(STEP + ROLEML_MODEL)
+        Path("counting.py").write_text(STEP + FIRST_WEIGHTS + ROLEML_MODEL)
         require_loopback()
         difference = tutorial_difference(deployment)
         for turn in range(options.turns):

@@ -16,7 +16,7 @@ import pytest
 from benchmarks import ROOT
 from benchmarks.hub import deployed
 from benchmarks.hub.deployments import RELAYED_SITE, SITES, STEP, Deployment, RoleML
-from benchmarks.hub.links import LINKS
+from benchmarks.hub.links import LINKS, Link, Relay
 
 pytestmark = pytest.mark.posix
 
@@ -54,6 +54,16 @@ def test_a_run_without_the_relayed_sites_update_is_incomplete(averaging):
     averaging.merged = SITES[:-1]
     with pytest.raises(deployed.IncompleteRunError, match=r"3 trainings gave the weights \[0. 0.\]"):
         deployed.time_run(averaging, size=2, rounds=1)
+
+
+def test_a_system_must_move_the_whole_model_in_each_round():
+    with Relay(Link(size=10, rounds=2)) as relay:
+        relay.open(server_port=0)  # nothing connects
+        relay.proxy.up.nbytes = relay.proxy.down.nbytes = 80
+        relay.require_whole_models()
+        relay.proxy.up.nbytes = 79
+        with pytest.raises(RuntimeError, match="less than 80 bytes"):
+            relay.require_whole_models()
 
 
 def test_a_peer_that_does_not_finish_gets_no_ratio(monkeypatch):
