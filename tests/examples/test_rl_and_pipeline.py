@@ -20,6 +20,7 @@ from examples.tools.table import EXAMPLES_FOLDER
 from roleml.core.actor.checkpoints import read_saved_roles
 from roleml.testing import hosted
 from tests.actors import DEADLINE_S, Actors, at, wait_until
+from tests.hub.world import world_on
 from tests.programs import Program, run_program
 
 PROMPT, COUNT = "The history of the city began when", 12
@@ -294,6 +295,20 @@ def test_the_pipeline_gives_the_whole_models_text_although_a_replica_and_the_hea
     assert tails[0] != tails[-1]
     assert len(set(tokens)) > 3
     assert crashed_actors([tmp_path / "run"]) == {"tail1", "front"}
+
+
+@pytest.mark.long
+@pytest.mark.broker
+def test_the_pipeline_gives_the_whole_models_text_at_a_hub(tmp_path, broker_node, broker_vhost):
+    save_tiny_model(tmp_path / "tiny")
+    copy_pipeline(tmp_path / "app", MODEL, str(tmp_path / "tiny"))
+    with world_on(broker_node, broker_vhost, tmp_path, ["pi1", "pi2"]) as world:
+        world.start_all("hub", "pi1", "pi2")
+        number = world.submit(tmp_path / "app" / "config.yaml")
+        view = world.ended(number)
+        assert (view.state, view.hosts.keys()) == ("finished", {"tail1", "tail2"}), view
+        run = json.loads((world.result(number) / "run.json").read_text(encoding="utf-8"))
+    assert run["result"] == {"text": text_of_whole_model(tmp_path / "tiny", COUNT)}
 
 
 @pytest.mark.slow
