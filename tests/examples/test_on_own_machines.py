@@ -113,7 +113,7 @@ def test_the_learner_reaches_its_goal_with_a_late_site_a_replaced_one_and_a_kill
         (of_readme,) = [line for line in command_lines(ROOT / "README.md") if "submit hello.yaml" in line]
         assert "finished" in lab.run(*of_readme.split())
 
-    (folder,) = [file.parent for file in tmp_path.glob("runs/*config*/run.json")]
+    (folder,) = [file.parent for file in tmp_path.glob("runs/*rl*/run.json")]
     result = json.loads((folder / "run.json").read_text())["result"]
     assert result["mean_return"] >= 475
     versions = [entry.step for entry in RecordReader(folder / RECORD).new() if "mean_return" in entry.values]

@@ -175,9 +175,8 @@ class Squarer(Traced, rml.Runnable):
                 self.call("center", "greet", {"place": self.own_place()})
             except rml.CallerError:
                 self.trace("refused", [self.profile.name, self.own_place()])
-            except rml.HandlerError as error:
-                if not error.lost:
-                    raise
+            except rml.HandlerError:  # the centre is away, or is just starting
+                pass
             time.sleep(0.1)
 
 

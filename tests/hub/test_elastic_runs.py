@@ -135,7 +135,8 @@ def test_an_elastic_pool_ends_with_the_right_results_whatever_happens(breakable_
 
         def await_work():
             before = len(app.traces("answers"))
-            world.until(lambda: app.working_sites(before) & set(running))
+            world.until(lambda: app.working_sites(before) & set(running) or "ended" in world.log("hub"))
+            assert "ended" not in world.log("hub"), world.log("hub")
 
         def start_site():
             name = draws.choice([name for name in SITES if name not in running])

@@ -6,7 +6,6 @@ import logging
 import secrets
 import threading
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from pathlib import Path
 
 from roleml.core.actor.actor import Actor, guard_runs
@@ -14,12 +13,15 @@ from roleml.core.actor.checkpoints import CheckpointError, read_saved_roles
 from roleml.core.actor.senders.latest_value import value_senders
 from roleml.core.actor.unsaved import has_nothing_to_save
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message, Stateful, as_message
 from roleml.hub.execution.run_book import RemoteBook, RunBook
 from roleml.messaging.codec import Body, Codec
+from roleml.messaging.exceptions import MessagingError
 from roleml.shared.interfaces import Runnable
 from roleml.shared.replacing import replacing
+from roleml.shared.system_errors import explain
 
 logger = logging.getLogger("roleml.hub")
 
@@ -56,6 +58,7 @@ class RunGate:
         self._book = book
         self._before_failure = before_failure
         self._roles = {name: actor.roles[name] for name in roles if isinstance(actor.roles[name], Runnable)}
+        self._unsaved = self._roles_without_checkpoint()
         self._is_decided = threading.Event()
         self._is_closed = threading.Event()
         #: for each role that the book has admitted: is set once the end of its `run()` is on disk
@@ -64,6 +67,13 @@ class RunGate:
         self._untold: set[str] = set()
         guard_runs(actor, self._may_begin)
         actor.when_returned(self._record_end)
+
+    def _roles_without_checkpoint(self) -> list[str]:
+        """Return the roles whose `run()` has progress to lose, and would start from scratch."""
+        names = [name for name, role in self._roles.items() if not has_nothing_to_save(type(role))]
+        saved = read_saved_roles(self._folder, self._name) if names else {}
+        restored = {name for name, part in saved.items() if "state" in part or part["elements"]}
+        return [name for name in names if name not in restored]
 
     def open(self) -> None:
         """Ask the book in the background, once the actor has started."""
@@ -88,15 +98,9 @@ class RunGate:
     def _ask_for_admission(self) -> None:
         process = secrets.token_hex(8)
         runs = {name: self._mark_of(name).exists() for name in self._roles}
-        saved = read_saved_roles(self._folder, self._name) if runs else {}
-        unsaved = [
-            name
-            for name, role in self._roles.items()
-            if name not in saved and not has_nothing_to_save(type(role))
-        ]
 
         def ask() -> bool:
-            due = self._book.admit(self._name, process, runs, unsaved)
+            due = self._book.admit(self._name, process, runs, self._unsaved)
             self._admitted = {name: threading.Event() for name in due or ()}
             return due is not None
 
@@ -163,9 +167,13 @@ class RunGate:
         """Call a function until it returns True, or the gate is closed. The server may be away meanwhile."""
         pause_s = FIRST_PAUSE_S
         while True:
-            with suppress(RoleInteractionError):
+            try:
                 if attempt():
                     return
+            except (RoleInteractionError, MessagingError) as error:
+                logger.debug("the server's book cannot be reached yet: %s", error)
+            except OSError as error:
+                warn_once(logger, f"the run waits, since its book cannot be written: {explain(error)}")
             if self._is_closed.wait(pause_s):
                 return
             pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
