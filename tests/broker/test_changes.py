@@ -123,6 +123,23 @@ def test_a_restarted_member_downloads_only_the_latest_value(actors, new_link, na
     assert link.down.nbytes < 30 * MB
 
 
+def test_a_successor_gets_the_whole_value_although_its_predecessor_has_begun_with_the_change(actors, caplog):
+    first, learner = start_adopter(actors, "a"), start_learner(actors, "a")
+    weights = random_weights(MB)
+    learner.deliver(weights)
+    first.is_free.clear()
+    weights[0] = 1
+    learner.publish({"weights": weights})
+    wait_until(lambda: any(task.accepted for task in learner.base._mailbox.unanswered))
+    first.base.kill()
+    first.is_free.set()
+    second = start_adopter(actors, "a")
+    assert learner.policy.flush(DEADLINE_S)
+    wait_until(lambda: second.adopted)
+    assert learner.is_exact_at(second)
+    assert "has not taken a value" not in caplog.text
+
+
 @pytest.mark.long
 def test_neither_memory_nor_disk_grows_over_200_versions(breakable_node, breakable_url):
     """The publisher and its workers share this process, so its sums show the growth of any of them."""

@@ -291,6 +291,7 @@ class BaseActor:
         with self.ctx.activate():
             self._parts.starting.release([name])
             self._parts.runnables.stop(name)
+            self._parts.senders.finish_uploads(self._shutdown.deadline, name)
             self._parts.incoming_calls.remove_role(name, keep_tasks=self._stopping)
             self._parts.calls.clear_cache()
             self._parts.members.remove_role(name)

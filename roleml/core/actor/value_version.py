@@ -12,7 +12,6 @@ from typing import Any
 
 from roleml.core.actor.kept_payloads import PayloadVersion
 from roleml.core.context import RoleInstanceID
-from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message, as_message
@@ -60,7 +59,7 @@ class ValueVersion(PayloadVersion):
         try:
             body = self.rebuild(kept)
         except DecodeError as error:
-            warn_once(role.logger, f"{role.id} asks for the whole value, since a change is damaged: {error}")
+            role.logger.warning("%s asks for the whole value, since a change is damaged: %s", role.id, error)
             return None
         if body is None:
             return None

@@ -267,8 +267,9 @@ class ChangesContract:
         assert newcomer.versions == [0, 2]
         assert learner.is_exact_at(first, newcomer)
 
-    @pytest.mark.parametrize("is_in_time", [True, False])
-    def test_a_stop_finishes_the_last_upload_within_its_time(self, actors, monkeypatch, is_in_time):
+    @pytest.mark.parametrize("end", ["stop", "late stop", "stop of the role"])
+    def test_a_stop_finishes_the_last_upload_within_its_time(self, actors, monkeypatch, end):
+        is_in_time = end != "late stop"
         worker, learner = start_adopter(actors, "a"), start_learner(actors, "a")
         post, finish, may_begin = Outlet.post, ChangeSender.finish_uploads, threading.Event()
 
@@ -285,6 +286,8 @@ class ChangesContract:
         monkeypatch.setattr(Outlet, "post", late_post)
         monkeypatch.setattr(ChangeSender, "finish_uploads", release_and_finish)
         learner.publish({"weights": random_weights(20_000_000)})
+        if end == "stop of the role":
+            learner.base.stop_role("learner")
         stopping = in_thread(learner.base.stop, DEADLINE_S if is_in_time else 0.1)
         assert stopping.result(DEADLINE_S) == is_in_time
         may_begin.set()

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
 from roleml.core.actor.error_translation import at_caller
 from roleml.core.actor.kept_payloads import NOT_KEPT, REFERENCE
+from roleml.core.actor.senders.outlet import is_from_successor
 from roleml.core.actor.senders.roster import Roster
 from roleml.core.actor.senders.value_sender import Delivery, ValueSender
 from roleml.core.actor.value_version import ValueVersion
@@ -208,7 +209,8 @@ def _base_after(delivery: Delivery, task: Pending) -> int | None:
     if delivery.base == _ORDINARY:
         return None
     has_started = task.accepted and task.remark != QUEUED
-    if task.error is None or has_started:
+    # a successor may refuse a task that its predecessor has started
+    if task.error is None or (has_started and not is_from_successor(task, delivery.process)):
         return delivery.version
     if NOT_KEPT in str(task.error):
         return _ORDINARY if delivery.base == _NOTHING else _NOTHING
