@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import ast
+import dataclasses
 import importlib
 import json
 import re
+import struct
+import zlib
 
 import numpy as np
 import pytest
@@ -13,8 +16,12 @@ import pytest
 import roleml.essentials as rml
 from roleml.core.actor import reports
 from roleml.core.actor.actor import mailbox_of
+from roleml.core.actor.kept_payloads import NOT_KEPT
+from roleml.core.actor.value_version import ValueVersion
 from roleml.messaging.codec import Body, Codec
+from roleml.messaging.codec.classes import wire_name
 from roleml.messaging.codec.types import load_row
+from roleml.messaging.codec.versions import History
 from roleml.messaging.envelope import Answer, FailureKind, Kind
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.filters import OPAQUE
@@ -199,3 +206,26 @@ def test_the_report_of_the_page_is_valid_and_has_only_necessary_fields():
     report = json.loads(text_block("The report"))
     assert reports._checked("phone", report) == report
     assert report.keys() == {*reports._FIELDS, "implementation"}
+
+
+def test_a_member_that_follows_the_page_rebuilds_a_changed_buffer():
+    assert first_column("field") >= {field.name for field in dataclasses.fields(ValueVersion)}
+    assert f"`{wire_name(ValueVersion)}`" in PAGE
+    assert f"`{NOT_KEPT}`" in PAGE
+    words, history = np.zeros(2**20 + 600, "<u2"), History()
+    history.add(Codec().encode(words), needed_after=0)
+    words[[0, 1, 257, 999, 2**20 + 510]] = [1, 65535, 128, 32768, 127]
+    history.add(Codec().encode(words), needed_after=1)
+    rebuilt = [0] * len(words)
+    for _, block, gaps, steps, large in history.entries(base=1)[0][0]:
+        place = block * 2**20
+        numbers, large_numbers = iter(zlib.decompress(steps)), struct.iter_unpack("<H", large)
+        for gap in zlib.decompress(gaps):
+            place += gap
+            if gap != 255:
+                n = next(numbers)
+                n = next(large_numbers)[0] if n == 255 else n
+                rebuilt[place] = (rebuilt[place] + (-(n + 1) // 2 if n % 2 else n // 2)) % 2**16
+                place += 1
+    assert rebuilt == words.tolist()
+    assert history.crc == zlib.crc32(Codec().encode(words).to_frame())
