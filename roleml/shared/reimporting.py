@@ -81,7 +81,8 @@ def user_sources() -> dict[str, ModuleType]:
     for name, module in list(sys.modules.items()):
         file = _file_of(module) or ""
         is_exempt = name.partition(".")[0] in ("__main__", "__mp_main__", "roleml")
-        if file.endswith(".py") and not is_exempt and not is_installed(file):
+        is_source = file.endswith(".py") and os.path.isabs(file)  # `torch.ops` only pretends to have a file
+        if is_source and not is_exempt and not is_installed(file):
             sources[name] = module
     return sources
 
