@@ -5,7 +5,7 @@
 - `invitations.py` writes a site's file, `key_directory.py` passes on the sites' keys, and `consent.py`
   chooses sites whose keys fit.
 - `schedule.py` records the events of runs, and `rosters.py` sorts each run's sites. `dispatcher.py` starts
-  runs, and `endings.py` ends them.
+  runs, `live_places.py` gives up and replaces the sites of live runs, and `endings.py` ends runs.
 - `audience.py` chooses the sites and users who get a notice.
 - `site_pool.py` decides which sites an open run can use.
 - `holding_back.py` judges a new model's test, and `replacements.py` the models that it would replace. For
