@@ -34,8 +34,7 @@ class Worker(rml.Role, rml.Runnable):
     def run(self) -> None:
         env = gymnasium.make("CartPole-v1")
         env.np_random = np.random.default_rng([self.ctx.seed, *self.profile.name.encode()])
-        self.has_policy.wait()
-        while True:
+        while self.has_policy.wait():
             version, theta, is_final = self.policy
             if is_final:
                 return
