@@ -141,7 +141,8 @@ EXCEPTIONS = {
     "docs/deploy/processes.md": r"roleml\.service",
     "docs/reference/coming-from-0.3.md": r"roleml\.scripts\.runner\..*|.*\.cifar_10\.splitter",
     "docs/reference/files.md": r"roleml\.core\.builders\.keys",
-    "docs/reference/protocol.md": r"roleml\.co(re\.role\.types)?",  # a name on the wire, and its first bytes
+    # names on the wire, and the first bytes of one
+    "docs/reference/protocol.md": r"roleml\.co(re\.role\.types|re\.actor\.value_version)?",
     "examples/baselines/work.py": r".*\.(ScoredTest|ModuleModel)",  # it leaves their work uncounted
     "examples/tutorial/fedavg.py": r".*\.(TaskResultCollector|DictKeyValueMerger)",
     "examples/tutorial/fedavg.ipynb": r".*\.(TaskResultCollector|DictKeyValueMerger)",
