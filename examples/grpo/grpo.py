@@ -105,6 +105,7 @@ class Learner(rml.Role, rml.Runnable):
         policy.dither(seeds.getrandbits(32))
         optimizer = torch.optim.AdamW(policy.model.parameters(), self.lr, weight_decay=0, fused=True)
         chance_before = policy.held_out_chance()
+        self.metrics.log(0, held_out_chance=chance_before)
         self.weights.publish({}, {"weights": policy.bf16_weights()})
         self.weights.flush()
         jobs = self.submit_jobs(seeds)
@@ -117,4 +118,6 @@ class Learner(rml.Role, rml.Runnable):
             self.metrics.log(step, reward=batch["rewards"].mean().item(), sent_bytes=sent_bytes)
             self.weights.publish({}, {"weights": policy.bf16_weights()})
         self.weights.flush()
-        return {"chance_before": chance_before, "chance_after": policy.held_out_chance()}
+        chance_after = policy.held_out_chance()
+        self.metrics.log(self.steps, held_out_chance=chance_after)
+        return {"chance_before": chance_before, "chance_after": chance_after}

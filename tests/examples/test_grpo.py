@@ -140,6 +140,7 @@ def test_the_same_files_run_as_processes(tmp_path, tiny_model, broker_url):
     code, output = run_program(tmp_path, "roleml", "batch", config, *options)
     assert code == 0, output
     assert len(grpo_plot.read_metric(tmp_path / "run" / "record.csv", "reward")) == 10
+    assert "held_out_chance" in output
 
 
 @pytest.mark.long
