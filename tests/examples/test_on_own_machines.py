@@ -9,6 +9,7 @@ import signal
 from contextlib import ExitStack
 
 import pytest
+import yaml
 
 from examples.tools import rl_plot
 from examples.tools.table import EXAMPLES_FOLDER
@@ -26,7 +27,7 @@ from tests.examples.test_rl_and_pipeline import (
 )
 from tests.hub.live_world import stored_run
 from tests.hub.world import world_on
-from tests.manual import DOCS, command_lines, write_named_blocks
+from tests.manual import DOCS, code_blocks, command_lines, write_named_blocks
 from tests.programs import ROOT, Program, run_program
 
 pytestmark = [pytest.mark.long, pytest.mark.extra]
@@ -69,6 +70,9 @@ class Lab(ExitStack):
 @pytest.mark.timeout(1200)
 def test_the_learner_reaches_its_goal_with_a_late_site_a_replaced_one_and_a_killed_hub(tmp_path):
     shutil.copytree(EXAMPLES_FOLDER / "rl", tmp_path / "examples" / "rl")
+    config = yaml.safe_load((EXAMPLES_FOLDER / "rl/config.yaml").read_text(encoding="utf-8"))
+    (shown,) = map(yaml.safe_load, code_blocks(PAGE, "yml"))
+    assert all(keys.items() <= config[section].items() for section, keys in shown.items())
     with Lab(tmp_path) as lab:
         lab.callback(lab.run, "roleml", "broker", "down", "--host", "localhost", "--delete")
         lab.run(*lab.command("roleml broker up"), "--port", str(port_for_both()))

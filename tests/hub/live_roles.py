@@ -1,4 +1,5 @@
 """Roles for live runs. They leave traces in the folder `out`, and wait while a file `NAME.hold` is there."""
+
 from __future__ import annotations
 
 import json
@@ -146,6 +147,59 @@ class Quitter(Sleeper):
     def run(self):
         super().run()
         self.base.stop()
+
+
+class FailingQuitter(Sleeper):
+    def run(self):
+        super().run()
+        try:
+            raise ValueError("the sensor is missing")
+        finally:
+            self.base.stop()
+
+
+class Stoppable(Traced):
+    @rml.Service(expand=True)
+    def shut_down(self, _):
+        threading.Timer(0.2, self.base.stop).start()
+
+
+class Stopper(Sleeper):
+    def run(self):
+        if not (self.out / "began.jsonl").exists():
+            self.call("worker", "shut-down")
+        super().run()
+
+
+class Weights:
+    value = 0
+
+    def state_dict(self):
+        return self.value
+
+    def load_state_dict(self, state_dict):
+        self.value = state_dict
+
+
+class Fitter(Traced, rml.Runnable):
+    weights = rml.Element(Weights, default_constructor=Weights)
+
+    @rml.Service(expand=True)
+    def get_answer(self, _):
+        return self.weights().value
+
+    def run(self):
+        self.weights().value = 42
+
+
+class Asker(Sleeper):
+    def run(self):
+        super().run()
+        while True:
+            try:
+                return self.trace("heard", self.call("center", "get-answer"))
+            except rml.HandlerError:  # the centre is starting
+                time.sleep(0.1)
 
 
 class Squarer(Traced, rml.Runnable):

@@ -11,7 +11,7 @@ from roleml.library.recorder.entries import RECORD, read_record
 from roleml.library.recorder.record import gaps_of
 from tests.broker.fixtures import vhost_on
 from tests.hub.live_world import Application, logs_of, stored_run
-from tests.hub.world import world_on
+from tests.hub.world import world_on, write
 from tests.programs import run_program
 
 pytestmark = pytest.mark.extra  # signatures
@@ -90,10 +90,15 @@ def test_a_second_run_has_the_new_code_and_no_message_of_the_first_and_its_seed_
     assert set(first).isdisjoint(other_seed)
 
 
-@pytest.mark.parametrize("failing", ["center", "worker1"])
-def test_a_failed_run_method_fails_the_run_although_another_goes_on(world, tmp_path, failing):
-    roles = {"center": "Sleeper", "worker1": "Sleeper", failing: "Failing"}
-    view = world.ended(world.submit(Application(tmp_path / "app", roles, held=roles).file))
+@pytest.mark.first_rows(1)
+@pytest.mark.parametrize(
+    ("failing", "role"), [("center", "Failing"), ("worker1", "Failing"), ("worker1", "FailingQuitter")]
+)
+def test_a_failed_run_method_fails_the_run_although_another_goes_on(world, tmp_path, failing, role):
+    roles = {"center": "Sleeper", "worker1": "Sleeper", failing: role}
+    app = Application(tmp_path / "app", roles, held=roles.keys() - {failing})
+    view = world.ended(world.submit(app.file))
+    assert app.traces("began").count(failing) <= 1
     assert view.state == "failed"
     assert f"run() of {failing}/role failed: ValueError: the sensor is missing" in view.refusals["hub"]
 
@@ -156,3 +161,39 @@ def test_a_run_ends_although_its_roles_stop_their_own_actors(world, tmp_path):
     app = Application(tmp_path / "app", {"center": "Quitter", "worker1": "Quitter"})
     stored_run(world, world.submit(app.file))
     assert sorted(app.traces("began")) == ["center", "worker1"]
+
+
+@pytest.mark.long
+def test_the_elements_of_a_returned_run_outlast_the_server(world, tmp_path):
+    app = Application(tmp_path / "app", {"center": "Fitter", "worker1": "Asker"}, held=["worker1"])
+    number = world.submit(app.file)
+    world.seen(number, lambda view: view.awaited_runs == ["worker1/role"] and app.traces("began"))
+    (server,) = world.processes("hub", number)
+    world.kill("hub", server)
+    world.until(lambda: server not in world.processes("hub", number))
+    app.release("worker1")
+    stored_run(world, number)
+    assert app.traces("heard") == [42]
+
+
+@pytest.mark.long
+def test_a_restarted_server_does_not_wait_for_an_actor_that_has_stopped_itself(world, tmp_path):
+    app = Application(tmp_path / "app", {"center": "Stopper", "worker1": "Stoppable"}, held=["center"])
+    number = world.submit(app.file)
+    world.until(lambda: app.traces("began") and not world.processes("pi1", number))
+    (server,) = world.processes("hub", number)
+    world.kill("hub", server)
+    app.release("center")
+    stored_run(world, number)
+    assert app.traces("began") == ["center", "center"]
+
+
+@pytest.mark.long
+def test_a_run_method_beside_the_conductor_is_awaited(world, tmp_path):
+    app = Application(tmp_path / "app", {"worker1": "Sleeper"}, held=["conductor"])
+    role = {"role": {"class": "live_roles.Sleeper", "options": {"out": str(app.folder)}}}
+    config = {"profiles": [{"name": "worker1"}], "roles": {"worker1": role, "conductor": role}}
+    number = world.submit(write(app.file, config))
+    world.seen(number, lambda view: view.awaited_runs == ["conductor/role"])
+    app.release("conductor")
+    stored_run(world, number)

@@ -137,6 +137,8 @@ class Dispatcher:
         if len(hosts) < ticket.needed:
             roster.grace_began = math.inf
             lack = describe_lack(ticket, roster, self._machines, len(hosts))
+            if pinned := sort_naturally(list(self._pinned_actors(ticket) - hosts.keys())):
+                lack += f"; only the site of the same name may run {abbreviate_names(pinned)}"
             lack += describe_absent(ticket, roster, self._machines)
             lack += describe_shortage(ticket, roster, self._machines)
             return "; ".join(filter(None, [lack, describe_missing_consent(roster.left_out)]))

@@ -61,7 +61,10 @@ def _assignment_of_hub(ticket: Ticket, rosters: Rosters) -> Assignment:
     )
     if ticket.is_live:
         away = list(rosters.absent_hosts(ticket))
-        return replace(run, is_live=True, given_up=ticket.given_up, moves=ticket.moves, away=away)
+        activity = rosters.machines.activity
+        finished = [site for site in ticket.hosts.values() if activity(site, ticket).state == "finished"]
+        run = replace(run, is_live=True, given_up=ticket.given_up, moves=ticket.moves)
+        return replace(run, away=away, finished=finished)
     pool = rosters.of(ticket).pool
     if pool is None or not ticket.hosts:
         return run

@@ -13,6 +13,7 @@ from typing import Any
 
 from roleml.core.actor.actor import Actor
 from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.experiments.outcome import Outcome, run_result
 from roleml.experiments.unfinished import RunEndedError
@@ -40,7 +41,7 @@ class LiveServer(Server):
     Args:
         part: the folder of the server's part.
         show: gets the `run()` methods for which the server waits.
-        before_failure: see `RunGate`.
+        before_failed_call: see `RunGate`.
     """
 
     def __init__(
@@ -50,15 +51,15 @@ class LiveServer(Server):
         part: Path,
         sites: LiveSites,
         show: Callable[[list[str]], object],
-        before_failure: Callable[[BaseException], object],
+        before_failed_call: Callable[[BaseException], object],
     ) -> None:
         super().__init__(study, job, part / "code")
         self._part = part
         self._sites = sites
         self._show = show
-        self._before_failure = before_failure
+        self._before_failed_call = before_failed_call
         self._configs = study.configs(job.assignment.hosts)
-        self._book = RunBook(part, self._configs.keys() - {CONDUCTOR}, sites.lacks_site)
+        self._book = RunBook(part, list(self._configs), sites.lacks_site)
         self._gates: list[RunGate] = []
         self._began_s = time.monotonic()
 
@@ -66,11 +67,10 @@ class LiveServer(Server):
         """Also put a gate before the `run()` methods of the hub's actors, and follow the sites."""
         super().begin(actors, configs)
         actors[CONDUCTOR].add_role(CLERK.instance_name, Clerk(self._book))
-        result_role = self._experiment.result_role
-        if result_role is not None:  # before its gate, which lets the run end
-            actors[result_role.actor_name].when_returned(partial(self._keep_result, result_role))
-        for name in actors.keys() - {CONDUCTOR}:
-            gate = RunGate(actors[name], configs[name]["roles"], self._part, self._book, self._before_failure)
+        for name, actor in actors.items():
+            roles = [role for role in configs[name]["roles"] if not _only_runs_commands(actor.roles[role])]
+            gate = RunGate(actor, roles, self._part, self._book, self._before_failed_call)
+            gate.on_return = partial(self._keep_result, name)
             self._gates.append(gate)
             self.callback(gate.close)
         self._follow(self._assignment)
@@ -103,24 +103,24 @@ class LiveServer(Server):
         An earlier server went on while a site was away, so a restarted one waits only for some time.
         """
         assignment = self._sites.assignment
-        if self._sites.lacks_site(actor):
+        site = assignment.hosts.get(actor)
+        if self._sites.lacks_site(actor) or site in assignment.finished:
             return False
         patience_s = math.inf
-        if self._book.has_begun_before and assignment.hosts.get(actor) in assignment.away:
+        if self._book.has_begun_before and site in assignment.away:
             patience_s = self._study.fleet.wait_s
             is_work_left = self._experiment.commands or self._book.unfinished()
             if self._book.is_done(actor) or not is_work_left:
                 patience_s = min(patience_s, RETURN_S)
         return time.monotonic() - self._began_s < patience_s
 
-    def _keep_result(self, wanted: RoleInstanceID, role: str, error: BaseException | None) -> None:
-        """Put the value of a `run()` into the book, if it is the run's result and has just been returned."""
-        actor = self._actors[wanted.actor_name]
-        is_counted = any(gate.counts_end_of(wanted) for gate in self._gates)
-        if role != wanted.instance_name or error is not None or not is_counted:
+    def _keep_result(self, actor: str, role: str) -> None:
+        """Put the value of a `run()` that has returned into the book, if it is the run's result."""
+        source = RoleInstanceID(actor, role)
+        if source != self._experiment.result_role:
             return
         try:
-            self._book.record_result(run_result(wanted, actor.returned_by(role)))
+            self._book.record_result(run_result(source, self._actors[actor].returned_by(role)))
         except RunEndedError as problem:
             self._book.record_failure(str(problem))
 
@@ -148,3 +148,8 @@ class LiveServer(Server):
 
     def _warnings_about_rounds(self) -> list[str]:
         return []  # `_follow` has named each site
+
+
+def _only_runs_commands(role: Role) -> bool:
+    """Return True for a Conductor whose `run()` is the library's, which the server's commands replace."""
+    return isinstance(role, Conductor) and type(role).run is Conductor.run

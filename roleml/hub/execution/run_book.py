@@ -6,6 +6,7 @@ import json
 import logging
 import threading
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
@@ -29,6 +30,9 @@ BOOK = "run-book.json"
 #: The interval at which a waiting server looks for sites that the hub has given up.
 LOOK_S = 0.2
 
+_LOST_PROGRESS = "run() of %s/%s was interrupted, and starts from scratch, since it has no checkpoint"
+_LOST_RESULTS = "%s/%s has restarted without a checkpoint, and so lacks what its returned run() has computed"
+
 
 @dataclass
 class _Entries:
@@ -48,7 +52,7 @@ class RunBook:
     """The record of which `run()` has begun, returned or failed. Thread-safe.
 
     Args:
-        actors: all actors of the run but the Conductor's.
+        actors: all actors of the run.
         lacks_site: returns True for an actor that has no site, or one that the hub has given up.
     """
 
@@ -75,7 +79,7 @@ class RunBook:
             runs: its roles with `run()`, and whether that has returned on its machine.
             unsaved: those of them that have progress to lose, and no checkpoint.
         """
-        if self._follow is None or self._lacks_site(actor):
+        if self._follow is None or self._lacks_site(actor) or self._entries.failure:
             return None
         self._follow(actor)
         with self._changed:
@@ -85,12 +89,10 @@ class RunBook:
             returned = {role: has_returned or before.get(role, False) for role, has_returned in runs.items()}
             self._entries.returned[actor] = returned
             self._save()
-        due = [role for role, has_returned in returned.items() if not has_returned]
-        for role in due:
-            if is_new_process and role in before and role in unsaved:
-                text = "run() of %s/%s was interrupted, and starts from scratch, since it has no checkpoint"
-                logger.warning(text, actor, role)
-        return due
+        for role in unsaved:
+            if is_new_process and role in before:
+                logger.warning(_LOST_RESULTS if returned[role] else _LOST_PROGRESS, actor, role)
+        return [role for role, has_returned in returned.items() if not has_returned]
 
     def record_end(self, actor: str, role: str, error: str) -> None:
         """Record that a `run()` has returned, or has failed with an `error`."""
@@ -109,7 +111,7 @@ class RunBook:
 
     def record_result(self, result: dict[str, Any]) -> None:
         """Keep the run's result, since a later server does not repeat the `run()` that has returned it."""
-        with self._changed:
+        with self._changed, suppress(OSError):  # the end of that `run()` is saved next
             self._entries.result = result
             self._save()
 

@@ -6,16 +6,17 @@ import logging
 import secrets
 import threading
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from pathlib import Path
 
 from roleml.core.actor.actor import Actor, guard_runs
 from roleml.core.actor.checkpoints import CheckpointError, read_saved_roles
 from roleml.core.actor.senders.latest_value import value_senders
 from roleml.core.actor.unsaved import has_nothing_to_save
-from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message, Stateful, as_message
+from roleml.hub.common.untrusted_files import replace_entry
 from roleml.hub.execution.run_book import RemoteBook, RunBook
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import MessagingError
@@ -34,14 +35,16 @@ MOST_CHARACTERS = 2000
 class RunGate:
     """Holds each `run()` of an actor until the server's book admits it, and tells the book of its end.
 
-    A `run()` that has returned leaves a mark in the folder, so it is not repeated even if the book has not
-    heard of its end. It also leaves its role's state and latest values, which the next process takes up.
+    A `run()` that has ended leaves a mark with its error in the folder, so it is not repeated even if the
+    book has not heard of its end. One that has returned also leaves its role's state and latest values, which
+    the next process takes up.
 
     Args:
         actor: it must not have started.
-        roles: the names of the roles that the run's configuration gives it.
+        roles: the names of its roles to look after. Others are neither held nor awaited.
         folder: the folder of this machine's part of the run.
-        before_failure: is called before a failure is told, and may end the process instead.
+        before_failed_call: is called if a failed call has ended a `run()`. It may end the process instead of
+            letting the run fail.
     """
 
     def __init__(
@@ -50,13 +53,15 @@ class RunGate:
         roles: Collection[str],
         folder: Path,
         book: RunBook | RemoteBook,
-        before_failure: Callable[[BaseException], object],
+        before_failed_call: Callable[[BaseException], object],
     ) -> None:
         self._actor = actor
         self._name = actor.profile.name
         self._folder = folder
         self._book = book
-        self._before_failure = before_failure
+        self._before_failed_call = before_failed_call
+        #: is called with the name of a role whose `run()` has returned, before the book hears of it
+        self.on_return: Callable[[str], object] = lambda _: None
         self._roles = {name: actor.roles[name] for name in roles if isinstance(actor.roles[name], Runnable)}
         self._unsaved = self._roles_without_checkpoint()
         self._is_decided = threading.Event()
@@ -84,20 +89,18 @@ class RunGate:
         self._is_closed.set()
         self._is_decided.set()
 
-    def counts_end_of(self, role: RoleInstanceID) -> bool:
-        """Return True if this gate has let the `run()` of a role begin, and is not closed."""
-        is_admitted = role.actor_name == self._name and role.instance_name in self._admitted
-        return is_admitted and not self._is_closed.is_set()
-
-    def has_untold_ends(self) -> bool:
-        """Wait for each `run()` of an actor that has stopped itself, and tell whether the book misses any."""
+    def await_ends(self) -> bool:
+        """Wait for each `run()` of an actor that has stopped itself. Return True if the book has them all."""
         for has_ended in self._admitted.values():
             has_ended.wait()
-        return bool(self._untold)
+        return not self._untold
 
     def _ask_for_admission(self) -> None:
         process = secrets.token_hex(8)
-        runs = {name: self._mark_of(name).exists() for name in self._roles}
+        marks = {name: self._mark_of(name) for name in self._roles}
+        runs = {name: mark.exists() for name, mark in marks.items()}
+        for name in filter(runs.get, runs):
+            self._tell_end(name, marks[name].read_text(encoding="utf-8"))
 
         def ask() -> bool:
             due = self._book.admit(self._name, process, runs, self._unsaved)
@@ -109,43 +112,57 @@ class RunGate:
         self._is_decided.set()
 
     def _may_begin(self, name: str) -> bool:
+        if name not in self._roles:
+            return True
         self._is_decided.wait()
         if self._is_closed.is_set():
             return False
-        if name in self._admitted or name not in self._roles:
-            return True
+        if name not in self._admitted:
+            self._publish_saved_values(name)
+        return name in self._admitted
+
+    def _publish_saved_values(self, name: str) -> None:
+        """Give the members of a role the latest values of its `run()`, unless a handler has newer ones."""
         for attribute, sender in value_senders(self._roles[name]).items():
             file = self._file_of_value(name, attribute)
             if file.exists() and not sender.has_value:
                 sender.publish(as_message(Codec(usual=Message).decode(Body.from_frame(file.read_bytes()))))
-        return False
 
     def _record_end(self, name: str, error: BaseException | None) -> None:
-        self._is_decided.wait()
-        if not self.counts_end_of(RoleInstanceID(self._name, name)):
+        if name not in self._roles:
             return
-        text = ""
+        self._is_decided.wait()
+        if name not in self._admitted or self._is_closed.is_set():
+            return
+        text = "its value cannot be read"
         try:
             if error is None:
+                self.on_return(name)
+                text = ""
                 self._save_end(name)
             else:
-                self._before_failure(error)
                 text = f"{type(error).__name__}: {error}"[:MOST_CHARACTERS]
+                if isinstance(error, RoleInteractionError):
+                    self._before_failed_call(error)
         finally:  # the run must end even if a role's `state_dict` fails
+            with suppress(OSError):  # the book has the end, too
+                replace_entry(self._mark_of(name), text)
             self._admitted[name].set()
+            self._tell_end(name, text)
 
-            def tell() -> bool:
-                self._book.record_end(self._name, name, text)
-                self._untold.discard(name)
-                return True
+    def _tell_end(self, name: str, error: str) -> None:
+        def tell() -> bool:
+            self._book.record_end(self._name, name, error)
+            self._untold.discard(name)
+            return True
 
-            self._repeat(tell)
+        self._repeat(tell)
 
     def _save_end(self, name: str) -> None:
         """Save what the handlers and the members of a role may need after its `run()` has returned."""
         role = self._roles[name]
         try:
-            if isinstance(role, Stateful):
+            if isinstance(role, Stateful) or type(role).elements:
                 with self._actor.ctx.activate():
                     self._actor.save_checkpoint(name)
             for attribute, sender in value_senders(role).items():
@@ -153,12 +170,11 @@ class RunGate:
                     target = self._file_of_value(name, attribute)
                     with replacing(target, only_writer=True) as draft, draft.open("wb") as file:
                         sender.write_value(file)
-            self._mark_of(name).touch()
         except (CheckpointError, OSError) as error:
             logger.warning("the last state of %s/%s is not saved: %s", self._name, name, error)
 
     def _mark_of(self, role: str) -> Path:
-        return self._folder / f"{self._name}.{role}.returned"
+        return self._folder / f"{self._name}.{role}.ended"
 
     def _file_of_value(self, role: str, attribute: str) -> Path:
         return self._folder / f"{self._name}.{role}.{attribute}.value"

@@ -168,3 +168,9 @@ def test_a_spare_that_works_for_another_run_is_taken_only_after_that():
     lab.end(other, "finished", "", lab.now)
     lab.after(1)
     assert ticket.hosts == {"w1": "b"}
+
+
+def test_a_run_that_waits_for_the_site_of_an_actors_name_says_so():
+    lab = Lab("pi2", "pi3")
+    lab.invite(["pi1", "pi2", "pi3"])
+    assert "and has 1; only the site of the same name may run pi1" in lab.add(["pi1", "pi2"]).reason

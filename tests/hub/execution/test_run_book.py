@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from roleml.experiments.unfinished import RunEndedError
@@ -74,6 +76,8 @@ def test_only_a_new_process_without_a_checkpoint_causes_a_warning(tmp_path, capl
     assert caplog.messages == [
         "run() of worker1/role was interrupted, and starts from scratch, since it has no checkpoint"
     ]
+    book.admit("worker1", "fourth", {"role": True}, ["role"])
+    assert "lacks what its returned run() has computed" in caplog.messages[1]
 
 
 def test_the_first_failure_also_fails_the_next_server(tmp_path):
@@ -82,6 +86,15 @@ def test_the_first_failure_also_fails_the_next_server(tmp_path):
     book.record_end("center", "role", "HandlerError: its effect")
     with pytest.raises(RunEndedError, match=r"^run\(\) of worker1/role failed: ValueError: first"):
         end_of(opened(tmp_path))
+    assert opened(tmp_path).admit("center", "p", RUNNING, []) is None
+
+
+def test_a_result_that_cannot_be_written_is_saved_with_the_end_of_its_run(tmp_path):
+    book = opened(tmp_path, absent={"worker1"})
+    with patch("roleml.hub.execution.run_book.replace_entry", side_effect=OSError):
+        book.record_result({"score": 1})
+    book.record_end("center", "role", "")
+    assert end_of(opened(tmp_path, absent={"worker1"})) == {"score": 1}
 
 
 def test_a_run_without_any_run_method_fails_unless_a_late_site_may_bring_one(tmp_path):

@@ -397,6 +397,7 @@ def test_a_windows_site_refuses_a_script_even_if_it_is_trusted(monkeypatch, tmp_
         ({"verify_keys": False}, "it answers only in secure sums"),
         ({"approve": True}, "it has the rule 'approve'"),
         ({"min_count": 5}, "it has the rule 'min_count'"),
+        ({"environment": {"ROLEML_IDENTIFIERS": "1"}}, "it withholds identifiers"),
     ],
 )
 def test_a_site_with_keys_approvals_or_rules_for_its_data_refuses_an_elastic_run(
