@@ -37,6 +37,7 @@ EXPERIMENT_NOT_COMPARED = (
     "separate_actors",
     "max_busy_s",
     "stack",
+    "result",
 )
 #: the keys of the section `experiment` that old runs lack, with the values to assume
 EXPERIMENT_ABSENT_IN_OLD_RUNS = {
