@@ -2,7 +2,7 @@
 
     python -m benchmarks.messaging.changes [--recording steps.pt]
 
-First, `examples/grpo` trains for 20 steps at a learning rate of 3e-6, which needs 5 GB of memory. Then a
+First, `examples/grpo` trains for 20 steps at a learning rate of 3e-6, in this process and in fp32. Then a
 publisher sends the bf16 weights of each step to two workers, through a private RabbitMQ. Each has a process,
 and each version arrives before the next one is published. A checksum proves each adopted value.
 
