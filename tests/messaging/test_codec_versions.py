@@ -145,6 +145,7 @@ DAMAGED = {
     "another result": ([[patch()]], "another checksum"),
     "a gap beyond the block": ([[patch(b"\xff" * 4 + b"\0")]], "beyond its block"),
     "too many gaps": ([[patch(bytes(10_000_000))]], "at most 1000 bytes"),
+    "many gaps in few bytes": ([[patch(bytes(999), bytes(999))]], r"at most \d{2,3} bytes"),
     "too many steps": ([[patch(steps=bytes(10_000_000))]], "at most 1 bytes"),
     "too few steps": ([[patch(steps=b"")]], "one step for each"),
     "a missing large step": ([[patch(steps=b"\xff", large_steps=b"\1")]], "one step for each"),

@@ -341,3 +341,38 @@ class Search(rml.Role, rml.Runnable):
     assert change[1] < whole[1] / 50
     for seconds, nbytes in (whole, change):
         assert seconds == pytest.approx(nbytes / 10_000, rel=0.05)
+
+
+@pytest.mark.slow
+def test_members_that_were_dormant_get_changes_too(tmp_path):
+    source = """
+import numpy as np
+
+class Worker(rml.Role):
+    @rml.Task(expand=True, concurrency=1)
+    def adopt(self, caller, weights):
+        pass
+
+class Search(rml.Role, rml.Runnable):
+    policy = rml.LatestValue("worker", "adopt", changes=True)
+
+    def run(self):
+        weights = np.random.default_rng(0).integers(2**16, size=100_000, dtype="u2")
+        for _ in range(2):
+            weights[0] += 1
+            before = self.base.sent.nbytes
+            self.policy.publish({}, {"weights": weights})
+            self.policy.flush()
+        return {"bytes": self.base.sent.nbytes - before}
+"""
+    (tmp_path / "app.py").write_text(HEAD + source)
+    config = {
+        "profiles": [{"name": "lab"}, {"name": "w", "count": 201}],
+        "roles": {"lab": {"search": "app.Search"}, "w.+": {"worker": "app.Worker"}},
+        "relationship_rules": {"lab": {"worker": "w.+"}},
+        "experiment": {"result": "lab/search", "clock": "virtual", "commands": []},
+    }
+    (tmp_path / "app.json").write_text(json.dumps(config))
+    code, output = run_program(tmp_path, "roleml", "simulate", "app.json", "--strict", "-o", "run")
+    assert code == 0, output
+    assert json.loads((tmp_path / "run/run.json").read_text())["result"]["bytes"] < 2000

@@ -23,6 +23,8 @@ MOST_CHANGED = 0.25
 _SAMPLE_STRIDE = 1021
 #: The byte that continues a gap, or stands for a large step.
 _ESCAPE = 255
+#: A Huffman code needs a bit for each byte. So the work for a damaged patch is in proportion to its size.
+_MOST_EXPANSION = 8
 
 
 class Patch(NamedTuple):
@@ -108,6 +110,7 @@ def _deflate(content: Memory) -> bytes:
 
 
 def _inflate(packed: bytes, most_bytes: int) -> Memory:
+    most_bytes = min(most_bytes, _MOST_EXPANSION * len(packed))
     unpacker = zlib.decompressobj()
     try:
         content = unpacker.decompress(packed, most_bytes + 1)

@@ -110,7 +110,8 @@ class ChangeSender(ValueSender):
                 for member, delivery in deliveries.items():
                     delivery.version, delivery.is_large = self._version, self._is_large  # may be newer now
                     holding = self._holdings.get(member)
-                    if holding is not None and holding.process == delivery.process:
+                    # The roster does not know the process of a simulated member that was dormant.
+                    if holding is not None and delivery.process in (holding.process, ""):
                         delivery.base = holding.base
                     groups.setdefault(delivery.base, {})[member] = delivery
             for base, group in groups.items():
