@@ -122,6 +122,24 @@ def test_a_replaced_site_is_refused_and_calls_to_absent_actors_are_lost(breakabl
     check_one_site_for_each_actor(app)
 
 
+def test_only_the_first_process_waits_for_a_member_without_a_site(breakable_node, tmp_path):
+    roles = {"center": "Sleeper", "worker1": "Stoppable", "worker2": "Stoppable"}
+    app = Application(tmp_path / "app", roles, held=["center"], fleet=FLEET, wait_for_members_s=10_000)
+    with world_with_lines(breakable_node, tmp_path) as (world, _):
+        world.start_all("hub", "pi1")
+        number = world.submit(app.file)
+        world.seen(number, lambda view: view.awaited_runs)
+        assert not app.traces("began")
+        world.start_all("pi2")
+        world.until(lambda: app.traces("began"))
+        world.end("pi2")
+        world.end("hub")
+        app.release("center")
+        world.start_all("hub")
+        stored_run(world, number)
+    assert app.traces("began") == ["center", "center"]
+
+
 @pytest.mark.one_try("reconnection")
 @pytest.mark.parametrize("seed", range(20))
 def test_an_elastic_pool_ends_with_the_right_results_whatever_happens(breakable_node, tmp_path, seed):

@@ -100,7 +100,15 @@ def test_a_failed_run_method_fails_the_run_although_another_goes_on(world, tmp_p
     view = world.ended(world.submit(app.file))
     assert app.traces("began").count(failing) <= 1
     assert view.state == "failed"
-    assert f"run() of {failing}/role failed: ValueError: the sensor is missing" in view.refusals["hub"]
+    state, cause, *_ = explain_state(view)
+    assert state == f"failed: run() of {failing}/role failed"
+    assert cause.startswith(
+        "hub: the sensor"
+        if failing == "center"
+        else "pi1: the sensor is missing [ValueError at live_roles.py:"
+    )
+    if role == "Failing":
+        assert "Traceback" in (world.folder / f"roleml-hub/runs/{view.number}/logs.jsonl").read_text()
 
 
 @pytest.mark.long

@@ -170,7 +170,7 @@ class Dispatcher:
         ticket.state = "running"
         ticket.hosts = hosts
         ticket.began = now
-        if len(hosts) != len(ticket.actors):
+        if len(hosts) != len(ticket.actors) and not ticket.fleet.elastic:
             ticket.left_out = roster.left_out
             ticket.began_without = self._unused_sites(ticket)
         ticket.labelled = {

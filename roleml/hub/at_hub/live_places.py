@@ -43,9 +43,6 @@ class LivePlaces:
             site: roster.refusals[site] for site in replaced.values() if site in roster.refusals
         }
         ticket.hosts = ticket.hosts | placed
-        ticket.began_without = {
-            site: reason for site, reason in ticket.began_without.items() if site not in placed.values()
-        }
         self._rosters.remove(ticket)
 
     def _give_up(self, ticket: Ticket, gone: Set[str]) -> None:

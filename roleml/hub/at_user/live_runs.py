@@ -5,10 +5,12 @@ Its file is the one that `roleml simulate` runs, and so may have keys that mean 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
+from roleml.core.actor.starting import WAIT_KEY
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.value_types import without_empty
@@ -118,6 +120,16 @@ def describe_placement(experiment: Experiment, study: Study) -> list[str]:
         f"actors on sites: {some_of(study.actors, _MOST_NAMES)}",
         f"actors at the hub: {some_of(at_hub, _MOST_NAMES) or 'none'} ('actors' in 'fleet' changes that)",
     ]
+
+
+def describe_pitfalls(study: Study, *, is_signed: bool) -> Iterator[str]:
+    """Yield a note for each way in which a live run is likely to surprise its submitter."""
+    if study.modules and not is_signed:
+        modules = some_of(study.modules)
+        yield f"note: only a signed run brings its code; add --sign KEY, unless all machines allow {modules}"
+    may_lack_sites = study.fleet.elastic and (study.fleet.at_least or math.inf) < len(study.actors)
+    if may_lack_sites and any(keys.get(WAIT_KEY) for keys in study.own_keys.values()):
+        yield f"note: {WAIT_KEY!r} also waits for actors without a site; remove it to begin without them"
 
 
 def _actor_sections(experiment: Experiment) -> Iterator[tuple[KeyPath, Mapping[str, Any]]]:

@@ -24,6 +24,7 @@ from roleml.hub.at_user.attachments import Attachments, module_files
 from roleml.hub.at_user.deliverable import require_deliverable, with_limited_scores
 from roleml.hub.at_user.live_runs import (
     convert_for_hub,
+    describe_pitfalls,
     describe_placement,
     own_keys_of,
     require_end_and_result,
@@ -236,7 +237,8 @@ class Draft:
         submission = self.pack(experiment, is_generated=False, own_keys=own_keys_of(simulated))
         with importing_from(experiment.sources):
             require_end_and_result(experiment, submission.study)
-        for line in describe_placement(experiment, submission.study):
+        notes = describe_pitfalls(submission.study, is_signed=self.key_file is not None)
+        for line in (*notes, *describe_placement(experiment, submission.study)):
             say(line)
         return submission
 

@@ -38,7 +38,7 @@ ALSO = ". Also, "
 #: The start of an error that a handler has passed on, such as `north/trainer.train raised ValueError: `.
 _PASSED_ON = re.compile(r"(?P<actor>[\w.@-]+)/[\w.-]+ raised (?=\w)")
 #: types that say nothing about the cause, unlike `KeyError` or `MemoryError`
-_PLAIN_TYPE = re.compile(r"^((Caller|Handler|Runtime|Value)Error: )+")
+_PLAIN_TYPE = re.compile(r"^((Caller|Handler|RunEnded|Runtime|Value)Error: )+")
 _MOST_CLASSES = 20
 #: the characters of a site's last failure in a list of sites
 _LONGEST_CAUSE = 240

@@ -13,6 +13,7 @@ from typing import Any
 
 from roleml.core.actor.actor import Actor
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import logged_warnings
 from roleml.core.role.base import Role
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.experiments.outcome import Outcome, run_result
@@ -20,6 +21,7 @@ from roleml.experiments.unfinished import RunEndedError
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.submission import Study
 from roleml.hub.execution.job import Job
+from roleml.hub.execution.journal import warning_lines
 from roleml.hub.execution.live_sites import LiveSites
 from roleml.hub.execution.run_book import CLERK, Clerk, RunBook
 from roleml.hub.execution.run_gate import RunGate
@@ -135,6 +137,8 @@ class LiveServer(Server):
         super().conduct(recording, configs)
 
     def _execute(self, recording: Recording, conductor: Conductor, roles: int) -> Outcome:
+        # The hub's actors have no journal for their warnings from before the recording.
+        recording.catch_up_logs(warning_lines(CONDUCTOR, logged_warnings.logger_by_text()))
         self._book.open(lambda actor: recording.follow([actor], RECORDER_S))
         for gate in self._gates:
             gate.open()
@@ -143,7 +147,11 @@ class LiveServer(Server):
             self._book.require_no_failure()
             return outcome
         began_s = time.monotonic()
-        result = self._book.await_end(self._show, is_elastic=self._study.fleet.elastic)
+        try:
+            result = self._book.await_end(self._show, is_elastic=self._study.fleet.elastic)
+        except RunEndedError:
+            self._await_last_logs(recording, conductor)  # they have the traceback
+            raise
         return Outcome(result, time.monotonic() - began_s, len(self._configs), roles, 0, 0)
 
     def _warnings_about_rounds(self) -> list[str]:

@@ -31,7 +31,10 @@ BOOK = "run-book.json"
 LOOK_S = 0.2
 
 _LOST_PROGRESS = "run() of %s/%s was interrupted, and starts from scratch, since it has no checkpoint"
-_LOST_RESULTS = "%s/%s has restarted without a checkpoint, and so lacks what its returned run() has computed"
+_LOST_RESULTS = (
+    "%s/%s has restarted without a checkpoint, and so lacks what its returned run() has computed. A run() is "
+    "not repeated: prepare the role in its constructor, or send it a LatestValue"
+)
 
 
 @dataclass
@@ -96,8 +99,8 @@ class RunBook:
 
     def record_end(self, actor: str, role: str, error: str) -> None:
         """Record that a `run()` has returned, or has failed with an `error`."""
-        if error:
-            self.record_failure(f"run() of {actor}/{role} failed: {error}")
+        if error:  # in the words of an error that a caller passes on, so that the submitter reads its site
+            self.record_failure(f"run() of {actor}/{role} failed: {actor}/{role}.run raised {error}")
             return
         with self._changed:
             self._entries.returned.setdefault(actor, {})[role] = True
@@ -198,9 +201,8 @@ class Clerk(Role):
 class RemoteBook:
     """The book, as a site reaches it through one of its roles. Its methods raise RoleInteractionError."""
 
-    def __init__(self, asker: Role, censor: Callable[[str], str]) -> None:
+    def __init__(self, asker: Role) -> None:
         self._asker = asker
-        self._censor = censor
 
     def admit(self, _: str, process: str, runs: dict[str, bool], unsaved: list[str]) -> list[str] | None:
         """See `RunBook.admit`."""
@@ -211,4 +213,4 @@ class RemoteBook:
 
     def record_end(self, _: str, role: str, error: str) -> None:
         """See `RunBook.record_end`."""
-        self._asker.call(CLERK, "record-end", {"role": role, "error": error and self._censor(error)})
+        self._asker.call(CLERK, "record-end", {"role": role, "error": error})

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
+from traceback import format_exception
 
 from roleml.core.actor.actor import Actor, guard_runs
 from roleml.core.actor.checkpoints import CheckpointError, read_saved_roles
@@ -62,6 +63,8 @@ class RunGate:
         self._before_failed_call = before_failed_call
         #: is called with the name of a role whose `run()` has returned, before the book hears of it
         self.on_return: Callable[[str], object] = lambda _: None
+        #: returns the text that the book gets, given an error and its traceback
+        self.censor: Callable[[str, str], str] = lambda text, _: text
         self._roles = {name: actor.roles[name] for name in roles if isinstance(actor.roles[name], Runnable)}
         self._unsaved = self._roles_without_checkpoint()
         self._is_decided = threading.Event()
@@ -117,6 +120,8 @@ class RunGate:
         self._is_decided.wait()
         if self._is_closed.is_set():
             return False
+        with suppress(OSError):  # the next process then waits for its members again
+            _mark_of_beginning(self._folder, self._name).touch()
         if name not in self._admitted:
             self._publish_saved_values(name)
         return name in self._admitted
@@ -141,7 +146,8 @@ class RunGate:
                 text = ""
                 self._save_end(name)
             else:
-                text = f"{type(error).__name__}: {error}"[:MOST_CHARACTERS]
+                text = type(error).__name__
+                text = self.censor(f"{text}: {error}"[:MOST_CHARACTERS], "".join(format_exception(error)))
                 if isinstance(error, RoleInteractionError):
                     self._before_failed_call(error)
         finally:  # the run must end even if a role's `state_dict` fails
@@ -193,3 +199,12 @@ class RunGate:
             if self._is_closed.wait(pause_s):
                 return
             pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+
+
+def has_begun(folder: Path, actor: str) -> bool:
+    """Return True if an earlier process of an actor has waited for its members, and has gone on."""
+    return _mark_of_beginning(folder, actor).exists()
+
+
+def _mark_of_beginning(folder: Path, actor: str) -> Path:
+    return folder / f"{actor}.begun"

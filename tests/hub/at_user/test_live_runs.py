@@ -280,3 +280,21 @@ def test_an_example_is_submitted_as_it_is_simulated(name: str, on_sites: list[st
     at_hub = study.configs({actor: actor for actor in on_sites})
     for actor, config in Experiment.load(file).actor_configs().items():
         assert at_hub[actor]["roles"] == config["roles"]
+
+
+@pytest.mark.parametrize(
+    ("fleet", "is_noted"),
+    [({"elastic": True, "at_least": 1}, True), ({"elastic": True}, False), ({"at_least": 1}, False)],
+)
+def test_a_note_says_if_the_work_would_wait_for_actors_without_a_site(fleet: Any, is_noted: bool) -> None:
+    said: list[str] = []
+    submitted(actors(fleet=fleet, wait_for_members_s=60), said)
+    assert any("also waits for actors without a site" in line for line in said) == is_noted
+
+
+@pytest.mark.parametrize("key", [None, KEY])
+def test_a_note_says_that_an_unsigned_run_lacks_its_own_code(key: Path | None) -> None:
+    Path("my_roles.py").write_text("import roleml.essentials as rml\nclass Idle(rml.Role): ...")
+    said: list[str] = []
+    submitted(actors(worker1={"roles": {"worker": "my_roles.Idle"}}), said, key)
+    assert any("add --sign KEY" in line and "my_roles" in line for line in said) == (key is None)

@@ -84,7 +84,7 @@ def test_the_first_failure_also_fails_the_next_server(tmp_path):
     book = opened(tmp_path)
     book.record_end("worker1", "role", "ValueError: first")
     book.record_end("center", "role", "HandlerError: its effect")
-    with pytest.raises(RunEndedError, match=r"^run\(\) of worker1/role failed: ValueError: first"):
+    with pytest.raises(RunEndedError, match=r"^run\(\) of worker1/role failed: .* raised ValueError: first"):
         end_of(opened(tmp_path))
     assert opened(tmp_path).admit("center", "p", RUNNING, []) is None
 
