@@ -102,13 +102,16 @@ class EmbeddedBroker:
 
     def subscribe(self, member: EmbeddedTransport, source: Address, channel: str, filters: Filters) -> None:
         with self._lock:
+            if self._is_replaced(member):
+                return
             self._subscribers.setdefault((source, channel), {})[member.name] = member, filters
             member.subscribed.add((source, channel))
             self.has_filters |= filters is not None
 
     def unsubscribe(self, member: EmbeddedTransport, source: Address, channel: str) -> None:
         with self._lock:
-            self._drop(self._subscribers, (source, channel), member.name)
+            if not self._is_replaced(member):
+                self._drop(self._subscribers, (source, channel), member.name)
             member.subscribed.discard((source, channel))
 
     def subscribers(self, source: Address, channel: str, stamps: Stamps) -> list[EmbeddedTransport]:
@@ -135,17 +138,23 @@ class EmbeddedBroker:
 
     def watch(self, member: EmbeddedTransport, actor: str) -> None:
         with self._lock:
-            self._watchers.setdefault(actor, {})[member.name] = member
-            member.watched.add(actor)
+            if not self._is_replaced(member):
+                self._watchers.setdefault(actor, {})[member.name] = member
+                member.watched.add(actor)
 
     def unwatch(self, member: EmbeddedTransport, actor: str) -> None:
         with self._lock:
-            self._drop(self._watchers, actor, member.name)
+            if self._watchers.get(actor, {}).get(member.name) is member:
+                self._drop(self._watchers, actor, member.name)
             member.watched.discard(actor)
 
     def watchers(self, actor: str) -> list[EmbeddedTransport]:
         with self._lock:
             return list(self._watchers.get(actor, {}).values())
+
+    def _is_replaced(self, member: EmbeddedTransport) -> bool:
+        """Return True if a successor has the member's name. A killed actor's threads may still call."""
+        return self._members.get(member.name, member) is not member
 
     @staticmethod
     def _drop(table: dict[Key, dict[str, Any]], key: Key, name: str) -> None:

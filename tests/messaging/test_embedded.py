@@ -5,7 +5,7 @@ import uuid
 
 import pytest
 
-from roleml.messaging.embedded import broker_at, storing_tasks
+from roleml.messaging.embedded import EmbeddedTransport, broker_at, storing_tasks
 from roleml.messaging.envelope import Kind
 from roleml.messaging.transport import SCHEMES, Transport, open_transport
 from tests.messaging.transport_contract import Peer, StoredTasksContract, TransportContract
@@ -106,3 +106,17 @@ def test_the_transports_of_roleml_implement_every_method_themselves(path: str) -
 def test_a_transport_needs_only_the_methods_of_33384f8() -> None:
     required = {"announce", "bind", "publish", "send", "start", "stop", "subscribe"}
     assert Transport.__abstractmethods__ == required | {"unbind", "unsubscribe", "unwatch", "watch"}
+
+
+@pytest.mark.parametrize("late_call", ["watch", "unwatch", "subscribe", "unsubscribe"])
+def test_a_late_call_of_a_killed_actor_takes_nothing_from_its_successor(url: str, late_call: str) -> None:
+    broker, source = broker_at(url), ("b", "role")
+    killed, successor = EmbeddedTransport("a", url), EmbeddedTransport("a", url)
+    for member in (killed, successor):
+        broker.leave(killed)
+        broker.join(member)
+        member.watch("b")
+        member.subscribe(source, "news")
+    arguments = ["b"] if "watch" in late_call else [source, "news"]
+    getattr(killed, late_call)(*arguments)
+    assert broker.watchers("b") == broker.subscribers(source, "news", {}) == [successor]
