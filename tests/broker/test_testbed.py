@@ -211,6 +211,9 @@ def test_fresh_also_drops_the_stored_tasks_of_the_old_run(
     lab.type(f"configure {lab.write_run(rate=1)} --fresh")
     lab.release()
     assert lab.fit() == weight
+    lab.programs["server"].line_with("fit has ended")
+    assert lab.programs["server"].text.count("(server) is READY") == 1
+    assert (lab.folder / "server/weights").read_text().split() == [str(weight)] * 2
 
 
 @pytest.mark.long

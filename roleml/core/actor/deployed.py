@@ -16,6 +16,8 @@ class DeploymentState(TypedDict):
 
     #: the names of all its roles
     hosted: list[str]
+    #: those of them that no manager has assigned
+    own: list[str]
     #: the `fingerprint` of each role that a manager has assigned
     fingerprints: dict[str, str]
     #: the names under which a new role would continue from the checkpoint

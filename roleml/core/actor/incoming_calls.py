@@ -145,6 +145,16 @@ class IncomingCalls:
         self._mailbox.server.limit_tasks(name, {})
         self._mailbox.transport.unbind(name, keep_tasks=keep_tasks)
 
+    def drop_stored_tasks(self, name: str) -> None:
+        """Drop the tasks that the broker keeps for the next role of a name. A hosted role keeps its own."""
+        transport = self._mailbox.transport
+        if transport.keeps_tasks and name not in self._roles:
+            # A transport drops tasks only with an endpoint that has been open for some.
+            transport.bind(name, (), ["none"])
+            transport.open(name)
+            transport.unbind(name)
+            self._mailbox.cancel_tasks_of(name)  # those that have arrived, and are not refused yet
+
     def describe(self, request: Request) -> frozenset[str] | None:
         """Answer a request for the parameters of a service or task."""
         name, channel = request.target[1], request.content

@@ -276,9 +276,11 @@ class NativeRole(Role):
     def describe_deployment(self, caller: RoleInstanceID) -> DeploymentState:
         """Return the roles that this actor runs, and those that its checkpoint waits for."""
         hosted = list(self._actor.roles)
+        fingerprints = {name: it for name, it in self._deployed.roles.copy().items() if name in hosted}
         return {
             "hosted": hosted,
-            "fingerprints": {name: it for name, it in self._deployed.roles.copy().items() if name in hosted},
+            "own": [name for name in hosted if name not in fingerprints],
+            "fingerprints": fingerprints,
             "saved": list(self._actor._parts.checkpoints.waiting),
             "is_deployed": caller in self._deployed.managers,
         }
@@ -286,7 +288,8 @@ class NativeRole(Role):
     @_managers_only
     @Service(expand=True)
     def forget_saved_role(self, _: RoleInstanceID, name: str) -> None:
-        """Delete the checkpoint of a role that has not started in this process, if there is one."""
+        """Delete the checkpoint and the stored tasks of a role that has not started in this process."""
+        self._actor._parts.incoming_calls.drop_stored_tasks(name)
         if name in self._actor._parts.checkpoints.waiting:
             self._actor._parts.checkpoints.forget(name)
 

@@ -21,7 +21,7 @@ from roleml.core.role.channels import MemberChange, MemberHandler
 from roleml.core.role.exceptions import ChannelNotFoundError, HandlerError, RoleInteractionError
 from roleml.core.role.types import TaskInvocation
 from roleml.library.conductor.deployment import AbsentError, Deployment, DeploymentError
-from roleml.library.conductor.expansion import expand, needs_expansion
+from roleml.library.conductor.expansion import expand, needs_expansion, reject_member_patterns
 from roleml.library.conductor.helpers import is_random
 from roleml.library.conductor.leftovers import Leftovers
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
@@ -143,7 +143,7 @@ class Conductor(Role, Runnable):
         that file again does the same. What was deployed is returned.
 
         With ``reload``, the actors import edited modules again. With ``fresh``, no role continues from the
-        checkpoint of a restarted actor.
+        checkpoint or the stored tasks of a restarted actor.
 
         Raises:
             FileNotFoundError, YAMLError: see `roleml.shared.yaml_files.load_yaml`.
@@ -272,9 +272,11 @@ class Conductor(Role, Runnable):
         """
         if self.id not in self.ctx.relationships.optional_members("manager"):  # `run` may not have begun
             self.take_charge()
+        leftovers = self.__leftovers if Conductor.checks_actors.of(self) else None
+        if leftovers is not None:
+            reject_member_patterns(spec)
         if needs_expansion(spec, self.profile.name):
             spec = self.__expand(spec)
-        leftovers = self.__leftovers if Conductor.checks_actors.of(self) else None
         if leftovers is not None and not self.__is_attaching:
             self.__warn_of_seed(spec)
         for profile in spec.get("profiles") or ():
@@ -321,7 +323,8 @@ class Conductor(Role, Runnable):
             if value_at(spec, *path) not in (None, -1):
                 self.logger.warning(
                     "%s has no effect on a deployment. It holds in 'roleml simulate' and 'roleml submit'; "
-                    "here, set 'seed' in each actor's own file",
+                    "here, 'seed' in each actor's own file covers 'random', the creation of models and data, "
+                    "and RoleML's trainers, but not the global generators of NumPy and torch",
                     ".".join(path),
                 )
 
@@ -335,19 +338,31 @@ class Conductor(Role, Runnable):
     @MemberHandler(DEPLOYED, "back")
     def on_actor_back(self, member: RoleInstanceID, _: MemberChange) -> None:
         """Deploy again to an actor that was restarted."""
+        actor = member.actor_name
         try:
             with self._deploying:
-                repeated = self.__deployment is not None and self.__deployment.repeat(member.actor_name)
+                if self.__deployment is None:
+                    return
+                is_late = actor in self.__deployment.pending
+                has_deployed = self.__deployment.repeat(actor)
         except (ConfigError, DeploymentError, RoleInteractionError) as error:  # it may return later
-            self.logger.warning("cannot deploy the roles of %s again: %s", member.actor_name, error)
-        else:
-            if repeated:
-                self.logger.info("deployed the roles of %s again, because it restarted", member.actor_name)
+            self.logger.warning("cannot deploy the roles of %s: %s", actor, error)
+            return
+        if has_deployed and is_late:
+            self.logger.info("deployed the roles of %s, which completes its attach", actor)
+        elif has_deployed:
+            self.logger.info("deployed the roles of %s again, because it restarted", actor)
 
     @MemberHandler(DEPLOYED, "joined")
     def on_actor_followed(self, member: RoleInstanceID, _: MemberChange) -> None:
         """Let the deployment begin."""
         self._actors_followed.set()
+        if self.__is_attaching:
+            with self._deploying:  # the attach finds out who is absent
+                pass
+        # An actor that boots before its first query is answered is never "back".
+        if self.__deployment is not None and member.actor_name in self.__deployment.absent:
+            self.on_actor_back(member, "back")
 
     def _write(self, spec: RunSpec, folder: Path) -> None:
         from roleml.shared.yaml_files import save_yaml

@@ -91,10 +91,12 @@ class Deployment:
         self._failures: list[tuple[str, str, Exception]] = []
         self._first = list(dict.fromkeys([self._me, *(spec.get("deployment_order") or ())]))
         self._rest = [name for name in self._addresses if name not in self._first]
-        #: the state of each online actor, if only the missing parts are deployed
-        self._states: dict[str, DeploymentState] = {}
-        #: the actors that `attach` has not yet completed, as they were offline
-        self._pending: set[str] = set()
+        #: the actors that did not answer `attach`
+        self.absent: set[str] = set()
+        #: the actors that `attach` has not completed yet, as they were absent or failed
+        self.pending: set[str] = set()
+        #: by actor: the completed actors that it has yet to get, if they are its members
+        self._unsent: dict[str, set[str]] = {}
         self._wait_s = shared_wait_s(spec)
         self._listeners = {} if self._wait_s is None else listeners_in(spec)
 
@@ -113,41 +115,38 @@ class Deployment:
         self._end_on_former(set(former).difference(actors))
         self._at_once(self._end_last, used)
         self._raise_if_failed()
-        has_deleted_checkpoints = self._prepare(actors)
+        self._prepare(actors)
         try:
-            self._deploy_in_order(actors)
-            if has_deleted_checkpoints:  # the broker may hold tasks of their run, which only a role can end
-                logger.info("deploying once more, to drop the tasks of the old run")
-                self._at_once(self._end_last, actors)
-                self._deploy_in_order(actors)
+            self._in_order(self._deploy_unless_failed, actors)
+            self._raise_if_failed()
         finally:  # old code may be the cause of a failure
             self._check_code(actors)
         logger.info("deploy completed")
 
-    def _prepare(self, actors: Sequence[str]) -> bool:
-        """Reload modules, and delete checkpoints or warn of them. Return True if any were deleted."""
+    def _prepare(self, actors: Sequence[str]) -> None:
+        """Reload modules, and delete checkpoints and stored tasks, or warn of checkpoints."""
         if self._leftovers is None:
-            return False
+            return
         if self._leftovers.reload:
             self._ask_all(actors, "reload-modules", "to reload modules")
         states = self._ask_all(actors, "describe-deployment", "for old checkpoints and unsaved models")
         if not self._leftovers.fresh:
             self._warn_of_checkpoints(states)
-            return False
-        saved = [(actor, name) for actor in states for name in self._saved_roles(actor, states[actor])]
-        for actor, name in saved:
-            forget = partial(self._role.call, _native(actor), "forget-saved-role", args={"name": name})
-            self._attempt(actor, f"deleting the checkpoint of '{name}'", forget)
+            return
+        warn_of_unasked(set(actors).difference(states), "to drop stored tasks")
+        self._at_once(self._forget_saved_roles, states)
         self._raise_if_failed()
-        return bool(saved)
 
-    def _saved_roles(self, actor: str, state: DeploymentState) -> list[str]:
-        return [name for name in self._assignments(actor) if name in state["saved"]]
+    def _forget_saved_roles(self, actor: str) -> None:
+        for name in self._assignments(actor):
+            forget = partial(self._role.call, _native(actor), "forget-saved-role", args={"name": name})
+            self._attempt(actor, f"deleting the checkpoint and the tasks of '{name}'", forget)
 
     def _warn_of_checkpoints(self, states: Mapping[str, DeploymentState]) -> None:
         if self._leftovers is not None:
             for actor in sorted(states):
-                self._leftovers.warn_of_checkpoints(actor, self._saved_roles(actor, states[actor]))
+                saved = [name for name in self._assignments(actor) if name in states[actor]["saved"]]
+                self._leftovers.warn_of_checkpoints(actor, saved)
 
     def _check_code(self, actors: Iterable[str]) -> None:
         if self._leftovers is not None:
@@ -170,12 +169,11 @@ class Deployment:
         warn_of_unasked(too_old, question)
         return answers
 
-    def _deploy_in_order(self, actors: Collection[str]) -> None:
+    def _in_order(self, step: Callable[[str], None], actors: Collection[str]) -> None:
         for actor in self._first:
             if actor in actors:
-                self._deploy(actor)
-        self._at_once(self._deploy, [actor for actor in self._rest if actor in actors])
-        self._raise_if_failed()
+                step(actor)
+        self._at_once(step, [actor for actor in self._rest if actor in actors])
 
     def _end_on_former(self, actors: Iterable[str]) -> None:
         """End the last deployment to actors that are not part of this one. Skip those that are offline."""
@@ -199,59 +197,79 @@ class Deployment:
 
         Raises:
             ConfigError: an actor runs other roles than the configuration has for it; nothing was changed.
-            DeploymentError: a step failed.
+            DeploymentError: a step failed on some actors. The others are completed.
         """
-        self._pending = {*self._first, *self._rest}
-        self._complete_pending()
-        logger.info("attach completed")
-
-    def repeat(self, actor: str) -> bool:
-        """Deploy again to an actor if its process is new and lacks its part. Else return False.
-
-        Raises the same errors as `attach`, and HandlerError if the actor is offline.
-        """
-        self._failures, self._done = [], {}
-        if actor in self._pending:
-            return actor in self._complete_pending()
-        self._states = {}
-        if not any(self._steps(actor)):
-            return False
-        self._states[actor] = self._ask_for_state(actor)
-        if not self._lacks_something(actor):
-            return False
-        self._deploy_in_order([actor])
-        self._check_code([actor])
-        return True
-
-    def _complete_pending(self) -> list[str]:
-        """Deploy to the actors that lack a part, and return them. Then add them to running relationships."""
-        self._states = {}
-        absent: dict[str, RoleInteractionError] = {}
+        self.pending = {*self._first, *self._rest}
+        states: dict[str, DeploymentState] = {}
 
         def ask(actor: str) -> None:
             try:
-                self._states[actor] = self._ask_for_state(actor)
+                states[actor] = self._ask_for_state(actor)
             except RoleInteractionError as error:
-                absent[actor] = error
+                is_offline = isinstance(error, HandlerError) and error.lost
+                when = "is online" if is_offline else f"restarts: {error}"
+                logger.warning("%s gets its part when it %s", actor, when)
 
-        self._at_once(ask, [*self._first, *self._rest])
-        self._require_same_roles(sorted(self._states.keys() & self._pending))
-        self._pending.update(absent)
-        for actor, error in sorted(absent.items()):
-            is_offline = isinstance(error, HandlerError) and error.lost
-            logger.warning(
-                "%s gets its part when it %s", actor, "is online" if is_offline else f"restarts: {error}"
-            )
-        self._warn_of_checkpoints(self._states)
-        lacking = list(filter(self._lacks_something, self._states))
-        running = list(filter(self._is_running, self._states))
+        self._at_once(ask, sorted(self.pending))
+        self.absent = self.pending.difference(states)
+        self._complete(states)
+        logger.info("attach completed")
+
+    def repeat(self, actor: str) -> bool:
+        """Deploy to an actor if it is late or restarted, and lacks its part. Else return False.
+
+        Raises the same errors as `attach`, and HandlerError if a restarted actor is offline again.
+        """
+        self._failures, self._done = [], {}
+        if actor in self.pending:
+            return self._complete_late(actor)
+        if not any(self._steps(actor)):
+            return False
+        state = self._ask_for_state(actor)
+        is_lacking = self._lacks_something(actor, state)
+        if is_lacking:
+            self._deploy(actor, state)
+            self._raise_if_failed()
+            self._check_code([actor])
+        self._send_new_members(actor)
+        return is_lacking
+
+    def _complete_late(self, actor: str) -> bool:
         try:
-            self._deploy_in_order(lacking)
-            self._pending.difference_update(self._states)
-            self._deploy_in_order(running)
-        finally:
-            self._check_code(self._states)
-        return lacking
+            state = self._ask_for_state(actor)
+        except HandlerError as error:
+            if error.lost:  # `attach` has said so
+                return False
+            raise
+        self._complete({actor: state})
+        return self._lacks_something(actor, state)
+
+    def _complete(self, states: Mapping[str, DeploymentState]) -> None:
+        """Deploy what these pending actors lack, and make them members. Those that fail stay pending."""
+        self._check_roles(states)
+        self._warn_of_checkpoints(states)
+        lacking = {actor for actor, state in states.items() if self._lacks_something(actor, state)}
+        self.pending -= states.keys() - lacking
+        self._in_order(lambda actor: self._deploy(actor, states[actor]), lacking)
+        completed = lacking - {actor for actor, _, _ in self._failures}
+        self.pending -= completed
+        for actor in (*self._first, *self._rest):
+            self._unsent.setdefault(actor, set()).update(completed)
+        self._at_once(self._send_new_members, self._unsent.keys() - self.pending)
+        self._check_code(states)
+        self._raise_if_failed()
+
+    def _send_new_members(self, actor: str) -> None:
+        """Give a running actor the completed members, and no others: the user may have removed those."""
+        new = self._unsent.pop(actor, set())
+        steps = list(self._member_steps(actor, lambda name: name in new))
+        try:
+            if steps and _is_running(self._ask_for_state(actor)):  # a restarted actor gets all members
+                for _, call in steps:
+                    call()
+        except RoleInteractionError as error:
+            self._unsent[actor] = new
+            logger.warning("%s gets its new members when it is back: %s", actor, error)
 
     def _ask_for_state(self, actor: str) -> DeploymentState:
         with suppress(ChannelNotFoundError):  # an earlier version
@@ -260,26 +278,25 @@ class Deployment:
         hosted = list(self._report_of(actor).get("roles", ()))
         if not hosted:
             raise HandlerError(f"{actor} does not report its roles")
-        if actor in self._pending:
+        if actor in self.pending:
             warn_of_unasked([actor], "for old checkpoints, or whether it runs this file's roles")
-        return {"hosted": hosted, "fingerprints": {}, "saved": [], "is_deployed": is_deployed}
+        return {"hosted": hosted, "own": [], "fingerprints": {}, "saved": [], "is_deployed": is_deployed}
 
-    def _is_running(self, actor: str) -> bool:
-        state = self._states.get(actor)
-        return state is not None and (state["is_deployed"] or bool(state["fingerprints"]))
-
-    def _lacks_something(self, actor: str) -> bool:
-        state = self._states[actor]
+    def _lacks_something(self, actor: str, state: DeploymentState) -> bool:
         if wanted := self._assignments(actor):
             return not wanted.keys() <= set(state["hosted"])
         return not state["is_deployed"]
 
-    def _require_same_roles(self, actors: Iterable[str]) -> None:
+    def _check_roles(self, states: Mapping[str, DeploymentState]) -> None:
+        """Raise ConfigError if deployed roles differ from the file. Warn of own roles that it names."""
         problems = Problems()
         remedy = "attach the file that was deployed, or end that run with 'configure'"
-        for actor in actors:
+        for actor, state in sorted(states.items()):
             wanted = self._assignments(actor)
-            for name, running in self._states[actor]["fingerprints"].items():
+            for name in sorted(wanted.keys() & state["own"]):
+                text = "%s/%s is the actor's own role, so this file's class and settings for it do not apply"
+                logger.warning(text, actor, name)
+            for name, running in state["fingerprints"].items():
                 if name not in wanted:
                     problems.add(("roles",), f"{actor}/{name} is running, but is not in this file; {remedy}")
                 elif fingerprint(with_released_names(wanted[name])) != running:
@@ -368,12 +385,14 @@ class Deployment:
             return False
         return True
 
-    def _deploy(self, actor: str) -> None:
+    def _deploy_unless_failed(self, actor: str) -> None:
+        if not self._failures:
+            self._deploy(actor)
+
+    def _deploy(self, actor: str, state: DeploymentState | None = None) -> None:
         with self._lock:
-            if self._failures:
-                return
             done = self._done[actor] = []
-        for step, call in self._steps(actor):
+        for step, call in self._steps(actor, state):
             if not self._attempt(actor, step, call):
                 return
             done.append(step)
@@ -381,28 +400,19 @@ class Deployment:
         for kind in dict.fromkeys(step.partition(" '")[0] for step in done):
             logger.info("%s: deployed %s", actor, kind)
 
-    def _steps(self, actor: str) -> Iterator[tuple[str, _Call]]:
-        """Yield the deployment steps for an actor, each with its name."""
+    def _steps(self, actor: str, state: DeploymentState | None = None) -> Iterator[tuple[str, _Call]]:
+        """Yield the deployment steps for an actor, each with its name. Without a state, it is empty."""
         native, spec = _native(actor), self._spec
         call = partial(self._role.call, native)
-        # A running role would call a new member before that has its role.
-        withheld = self._pending if self._is_running(actor) else ()
-        connections = (spec.get("connections") or {}).get(actor, ())
-        contacts = {name: self._addresses.get(name, "") for name in connections}
-        if contacts:
-            yield "contacts", partial(call, "update-contacts", args={"contacts": contacts})
-        for name, members in (spec.get("relationships") or {}).get(actor, {}).items():
-            instances = members_of(name, members, actor)
-            if withheld:
-                instances = [each for each in instances if each.actor_name not in withheld]
-            if instances:
-                change = {"relationship_name": name, "op": "add", "instances": instances}
-                yield f"relationships '{name}'", partial(call, "update-relationship", args=change)
+        if state is not None and _is_running(state):  # its roles would call a member that has no role yet
+            yield from self._member_steps(actor, lambda name: name == actor or name not in self.pending)
+        else:
+            yield from self._member_steps(actor)
         for alias, original in (spec.get("relationship_links") or {}).get(actor, {}).items():
             link = {"from_relationship_name": alias, "to_relationship_name": original}
             yield f"relationship links '{alias}'", partial(call, "add-relationship-link", args=link)
         roles = self._assignments(actor)
-        hosted = self._states[actor]["hosted"] if actor in self._states else []
+        hosted = [] if state is None else state["hosted"]
         missing = [name for name in roles if name not in hosted]
         if missing and self._wait_s is not None:
             own = [RoleInstanceID(actor, name) for name in roles]  # they start one after the other
@@ -410,6 +420,23 @@ class Deployment:
             yield WAIT_KEY, partial(self._ask_to_wait, native, wait)
         for name in missing:
             yield f"roles '{name}'", partial(self._assign, native, {"name": name, "spec": roles[name]})
+
+    def _member_steps(
+        self, actor: str, is_wanted: Callable[[str], bool] | None = None
+    ) -> Iterator[tuple[str, _Call]]:
+        """Yield the steps that give an actor its contacts and members: all, or those of the wanted actors."""
+        call = partial(self._role.call, _native(actor))
+        connections = (self._spec.get("connections") or {}).get(actor, ())
+        contacts = {name: self._addresses.get(name, "") for name in filter(is_wanted, connections)}
+        if contacts:
+            yield "contacts", partial(call, "update-contacts", args={"contacts": contacts})
+        for name, members in (self._spec.get("relationships") or {}).get(actor, {}).items():
+            instances = members_of(name, members, actor)
+            if is_wanted is not None:
+                instances = [each for each in instances if is_wanted(each.actor_name)]
+            if instances:
+                change = {"relationship_name": name, "op": "add", "instances": instances}
+                yield f"relationships '{name}'", partial(call, "update-relationship", args=change)
 
     def _ask_to_wait(self, native: RoleInstanceID, wait: dict[str, Any]) -> None:
         try:
@@ -419,8 +446,6 @@ class Deployment:
 
     def _assign(self, native: RoleInstanceID, assignment: dict[str, Any]) -> None:
         self._role.call_task(native, "assign-role", args=with_released_names(assignment)).result()
-        if native.actor_name in self._states:
-            self._states[native.actor_name]["hosted"].append(assignment["name"])
 
 
 def shared_wait_s(config: Mapping[str, Any]) -> float | None:
@@ -455,6 +480,10 @@ def members_of(
             parsed = parse_instances(member, relationship)
             found += (RoleInstanceID(each.actor_name or actor, each.instance_name) for each in parsed)
     return found
+
+
+def _is_running(state: DeploymentState) -> bool:
+    return state["is_deployed"] or bool(state["fingerprints"])
 
 
 def _native(actor: str) -> RoleInstanceID:

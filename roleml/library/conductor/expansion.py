@@ -12,7 +12,9 @@ from functools import cache, cached_property, partial
 from itertools import chain, count, islice, repeat
 from typing import Any, cast
 
+from roleml.core.builders.errors import Problems
 from roleml.core.context import RoleInstanceID
+from roleml.library.conductor.deployment import members_of
 from roleml.library.conductor.helpers import (
     addresses_in,
     apply_templates,
@@ -65,14 +67,28 @@ def needs_expansion(spec: Mapping[str, Any], conductor: str) -> bool:
     has_rules = any(map(spec.get, TEMPLATE.fields.keys() - RUN.fields.keys()))
     if not spec.get("fixed") and (has_rules or any("count" in each for each in profiles)):
         return True
-    actors = {conductor, *(each["name"] for each in profiles), *(spec.get("deployment_order") or ())}
+    actors = {conductor, *(each["name"] for each in profiles)}
+    ordered = set(spec.get("deployment_order") or ())  # these need no profile
     named = chain.from_iterable(spec.get(key) or () for key in _KEYS_BY_ACTOR)
-    unknown = sorted(set(named) - actors)
+    unknown = ordered.union(named) - actors
     if any(match_actors(actors, name) for name in unknown):
         return True
-    for name in unknown:
+    for name in sorted(unknown - ordered):
         logger.warning("nothing is deployed to %r: add an actor of that name to 'profiles'", name)
     return False
+
+
+def reject_member_patterns(spec: Mapping[str, Any]) -> None:
+    """Raise ConfigError if a member in `relationships` is a pattern for actors of the profiles."""
+    actors = {each["name"] for each in spec.get("profiles") or ()}
+    problems = Problems()
+    for actor, relationships in (spec.get("relationships") or {}).items():
+        for name, members in relationships.items():
+            for member in members_of(name, members, actor):
+                if member.actor_name not in actors and match_actors(actors, member.actor_name):
+                    text = f"{member.actor_name!r} is a pattern; move it to 'relationship_rules'"
+                    problems.add(("relationships", actor, name), text)
+    problems.raise_if_any()
 
 
 def outline(template: Mapping[str, Any], conductor: str, warn: Callable[[str], object]) -> dict[str, Any]:

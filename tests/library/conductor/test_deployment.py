@@ -85,6 +85,19 @@ def test_a_repeated_deployment_assigns_only_what_is_missing_and_tells_its_failur
         Deployment(manager, SPEC).repeat("a")
 
 
+def test_a_running_actor_that_misses_a_new_member_gets_it_when_it_is_back() -> None:
+    running = {"hosted": ["x"], "own": [], "fingerprints": {}, "saved": [], "is_deployed": True}
+    empty = {**running, "hosted": [], "is_deployed": False}
+    states = {"conductor": running, "a": running, "b": empty}
+    manager = Manager({f"{actor}/describe-deployment": state for actor, state in states.items()})
+    manager.outcomes["a/update-relationship"] = HandlerError("offline")
+    deployment = Deployment(manager, {**SPEC, "relationships": {"a": {"y": ["b"]}}})
+    deployment.attach()
+    manager.outcomes["a/update-relationship"] = LookupError("sent again")
+    with pytest.raises(LookupError, match="sent again"):
+        deployment.repeat("a")
+
+
 def test_a_command_is_its_own_key_until_it_is_repeated_or_too_long() -> None:
     conductor, longest = Conductor(), "x" * MAX_KEY_BYTES
     conductor.resumes = True

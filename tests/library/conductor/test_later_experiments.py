@@ -15,9 +15,11 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.actor.checkpoints import read_saved_roles
+from roleml.core.actor.members import Members
 from roleml.core.builders.errors import ConfigError
 from roleml.core.builders.role import install_role
 from roleml.library.conductor import AbsentError, Conductor, DeploymentError
+from roleml.messaging.embedded import storing_tasks
 from roleml.shared.cli import CommandLineError
 from tests.actors import Actors, at, wait_until
 from tests.library.conductor.test_conductor import Worker, end_of_run
@@ -47,6 +49,21 @@ class Server(rml.Role):
     def fit(self, _: rml.RoleInstanceID) -> int:
         self.model().steps += self.rate
         return self.model().steps
+
+
+class Counted(Server):
+    built = 0
+
+    def __init__(self) -> None:
+        super().__init__()
+        Counted.built += 1
+
+
+class Picky(Worker):
+    def attach(self, name: str, base: Any) -> None:
+        if base.profile.name == "board3":
+            raise ImportError("no torch on this board")
+        super().attach(name, base)
 
 
 class Lab:
@@ -167,6 +184,77 @@ def test_a_server_that_is_offline_at_the_attach_gets_all_members_later(lab: Lab)
     assert lab.members("server", "worker") == ["board1/worker", "board2/worker"]
 
 
+def test_an_actor_that_boots_before_its_first_query_is_answered_is_completed(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer = Members._answered
+
+    def omit_first_answer(self: Members, members: Any, number: int, *rest: Any) -> None:
+        if members == [at("server/actor")] and number == 1:
+            return  # the answer to the next query makes it obsolete
+        answer(self, members, number, *rest)
+
+    monkeypatch.setattr(Members, "_answered", omit_first_answer)
+    lab.type(f"attach {fleet(lab, 'board1')}")
+    lab.boot("server")
+    lab.await_log("deployed the roles of server")
+
+
+@pytest.mark.parametrize("is_online", [False, True])
+def test_a_late_board_does_not_bring_back_a_removed_member(lab: Lab, is_online: bool) -> None:
+    deploy_fleet(lab)
+    attach = f"attach {fleet(lab, 'board1', 'board2', 'board3')}"
+    if not is_online:
+        lab.type(attach)
+    lab.type(
+        "call server/actor update-relationship relationship_name=worker op=remove instances=board1/worker"
+    )
+    lab.boot("board3")
+    if is_online:
+        lab.type(attach)
+    else:
+        lab.await_log("deployed the roles of board3")
+    assert lab.members("server", "worker") == ["board2/worker", "board3/worker"]
+
+
+def test_a_broken_board_keeps_no_other_out_of_the_run(lab: Lab) -> None:
+    boards = ["board1", "board3", "board4", "board5"]
+    keys = {
+        "roles": {**server(), "board.*": {"worker": f"{HERE}.Picky"}},
+        "relationship_rules": {"server": {"worker": "board.*"}},
+        "deployment_order": ["board.*"],
+    }
+    for name in ("server", "board1", "board3", "board4"):
+        lab.boot(name)
+    lab.type(f"configure {lab.write('server', 'board1', **keys)}")
+    with pytest.raises(DeploymentError, match="board3: roles 'worker' failed"):
+        lab.type(f"attach {lab.write('server', *boards, **keys)}")
+    assert lab.members("server", "worker") == ["board1/worker", "board4/worker"]
+    lab.boot("board5")
+    lab.await_log("deployed the roles of board5")
+    assert lab.members("server", "worker") == ["board1/worker", "board4/worker", "board5/worker"]
+
+
+def test_late_boards_are_each_logged_and_a_mismatching_one_is_blamed_alone(lab: Lab) -> None:
+    deploy_fleet(lab)
+    lab.type(f"attach {fleet(lab, 'board1', 'board2', 'board3', 'board4', 'board5')}")
+    with lab.conductor._deploying:
+        for name in ("board3", "board4", "board5"):
+            lab.boot(name)
+        lab.conductor.call_task(at("board3/actor"), "assign-role", {"name": "other", "spec": WORKER}).result()
+    lab.await_log("cannot deploy the roles of board3: ")
+    lab.await_log("deployed the roles of board4, which completes its attach")
+    lab.await_log("deployed the roles of board5, which completes its attach")
+    assert lab.members("server", "worker") == [f"board{number}/worker" for number in (1, 2, 4, 5)]
+
+
+def test_attach_names_an_own_role_that_stands_in_for_one_of_the_file(lab: Lab) -> None:
+    lab.boot("board1", {"worker": Worker(), "unnamed": Worker()})
+    lab.type(f"attach {lab.write('board1', roles={'board1': {'worker': f'{HERE}.Server'}})}")
+    assert "board1/worker is the actor's own role" in lab.warnings
+    assert "unnamed" not in lab.warnings
+
+
 @pytest.mark.parametrize(
     ("worker", "text"),
     [
@@ -267,6 +355,26 @@ def test_fresh_deletes_a_checkpoint_that_the_new_role_cannot_load(lab: Lab) -> N
     assert not read_saved_roles(lab.folder / "saved", "server")
 
 
+def test_fresh_drops_stored_tasks_and_builds_each_role_once(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    roles = server()
+    roles["server"]["server"].update({"class": f"{HERE}.Counted", "options": {}})
+    file = lab.write("server", roles=roles)
+    with storing_tasks(lab.actors.broker):
+        lab.start_conductor()
+        lab.boot("server", saves=True)
+        lab.type(f"configure {file}")
+        lab.type("call server/server fit")
+        lab.switch_off("server")
+        lab.conductor.call_task(at("server/server"), "fit")
+        lab.start_conductor()
+        lab.boot("server", saves=True)
+        monkeypatch.setattr(Counted, "built", 0)
+        lab.type(f"configure {file} --fresh")
+        assert (Counted.built, lab.type("call server/server fit")) == (1, 1)
+
+
 def train_and_block_the_destination(lab: Lab, *, saves: bool) -> Path:
     lab.boot("server", saves=saves)
     roles = server(1000, serializer="pickle", serializer_destination=str(lab.folder / "disk/model.pkl"))
@@ -360,6 +468,7 @@ def test_a_module_of_an_actors_own_role_needs_a_restart(lab: Lab, settings: Path
 def test_a_seed_without_effect_is_named(lab: Lab, section: Any) -> None:
     lab.type(f"configure {lab.write(experiment=section)}")
     assert "seed has no effect on a deployment. It holds in 'roleml simulate'" in lab.warnings
+    assert "not the global generators of NumPy and torch" in lab.warnings
 
 
 def test_call_takes_a_service_that_changes_a_relationship(lab: Lab) -> None:
@@ -410,6 +519,24 @@ def test_deploy_expands_the_patterns_of_a_dict_with_classes(lab: Lab, profiles: 
     spec: Any = {"profiles": profiles, "roles": {"board.*": {"worker": {"class": Worker}}}}
     assert list(lab.conductor.deploy(spec)["roles"]) == ["board1"]
     assert lab.conductor.call(at("board1/worker"), "get-index") == 0
+
+
+@pytest.mark.parametrize("actor", ["board1", "board.*"])
+def test_deploy_expands_a_pattern_in_the_order(lab: Lab, actor: str) -> None:
+    lab.boot("board1")
+    spec: Any = {"profiles": [{"name": "board1"}], "roles": {actor: {"worker": WORKER}}}
+    assert lab.conductor.deploy({**spec, "deployment_order": ["board.*"]})["deployment_order"] == ["board1"]
+    assert "worker" in lab.made["board1"].roles
+
+
+def test_deploy_takes_names_without_a_profile_and_rejects_a_pattern_among_members(lab: Lab) -> None:
+    lab.boot("board1")
+    spec: Any = {"deployment_order": ["board1"], "relationships": {"board1": {"peer": ["other", "/own"]}}}
+    lab.conductor.deploy(spec)
+    spec = {"profiles": [{"name": "board1"}], "relationships": {"board1": {"peer": ["board.*/worker"]}}}
+    with pytest.raises(ConfigError, match="is a pattern; move it to 'relationship_rules'"):
+        lab.conductor.deploy(spec)
+    assert lab.members("board1", "peer") == ["board1/own", "other/peer"]
 
 
 def test_deploy_names_the_roles_that_no_actor_gets(lab: Lab) -> None:
