@@ -107,7 +107,8 @@ class Learner(rml.Role, rml.Runnable):
         chance_before = policy.held_out_chance()
         self.metrics.log(0, held_out_chance=chance_before)
         self.weights.publish({}, {"weights": policy.bf16_weights()})
-        self.weights.flush()
+        if not self.weights.flush():
+            raise RuntimeError("a worker could not take the first weights; its log says why")
         jobs = self.submit_jobs(seeds)
         for step in range(1, self.steps + 1):
             samples = [job.result() for job in jobs]

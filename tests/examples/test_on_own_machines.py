@@ -6,25 +6,21 @@ import json
 import shlex
 import shutil
 import signal
+import statistics
 from contextlib import ExitStack
 
 import pytest
 import yaml
 
-from examples.tools import rl_plot
+from examples.tools import grpo_plot, rl_plot
 from examples.tools.table import EXAMPLES_FOLDER
 from roleml.hub.at_user.client import connect
 from roleml.library.recorder.entries import RECORD, RecordReader
 from tests.actors import wait_until
 from tests.broker.fixtures import vhost_on
 from tests.cli.test_broker_up import port_for_both
-from tests.examples.test_rl_and_pipeline import (
-    COUNT,
-    MODEL,
-    copy_pipeline,
-    save_tiny_model,
-    text_of_whole_model,
-)
+from tests.examples.test_grpo import write_example
+from tests.examples.tiny_llama import save_tiny_llama
 from tests.hub.live_world import stored_run
 from tests.hub.world import world_on
 from tests.manual import DOCS, code_blocks, command_lines, write_named_blocks
@@ -131,10 +127,12 @@ def test_the_learner_reaches_its_goal_with_a_late_site_a_replaced_one_and_a_kill
     assert "mean_return" in (folder / "report.html").read_text(encoding="utf-8")
 
 
-def test_the_pipeline_gives_the_whole_models_text_with_its_replicas_on_sites(broker_node, tmp_path):
-    save_tiny_model(tmp_path / "tiny")
-    copy_pipeline(tmp_path / "pipeline", MODEL, str(tmp_path / "tiny"))
+def test_grpo_learns_with_its_workers_on_sites_and_sends_them_only_changes(broker_node, tmp_path):
+    config = write_example(tmp_path, save_tiny_llama(tmp_path / "llama"), steps=10)
     with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, tmp_path, ["pi1", "pi2"]) as world:
         world.start_all("hub", "pi1", "pi2")
-        run = stored_run(world, world.submit(tmp_path / "pipeline" / "config.yaml"))
-    assert run["result"] == {"text": text_of_whole_model(tmp_path / "tiny", COUNT)}
+        number = world.submit(tmp_path / config)
+        result = stored_run(world, number)["result"]
+        whole, *changes = grpo_plot.bytes_of_versions(world.result(number) / "record.csv")
+    assert result["chance_after"] > result["chance_before"]
+    assert statistics.median(changes) < whole / 4
