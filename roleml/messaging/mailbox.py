@@ -512,6 +512,9 @@ class Mailbox:
                 self._on_removal(actor)
         self.unwatch(actor)
 
+    def forget_calls(self, is_obsolete: Callable[[Address], bool]) -> None:
+        self._requests.forget_calls(is_obsolete)
+
     def _cancel(self, pendings: list[Pending], *, is_callee_gone: bool = False) -> None:
         """Cancel requests that were removed from the table."""
         for pending in pendings:

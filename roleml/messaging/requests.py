@@ -401,7 +401,12 @@ class Requests:
         """Drop the records of an actor that is gone for good."""
         with self._lock:
             self.missing_roles -= {each for each in self.missing_roles.copy() if each[0] == actor}
-            for target in [each for each in self._process_marks if each[0] == actor]:
+        self.forget_calls(lambda target: target[0] == actor)
+
+    def forget_calls(self, is_obsolete: Callable[[Address], bool]) -> None:
+        """Forget the answered calls to some targets, so that a new process there causes no warning."""
+        with self._lock:
+            for target in list(filter(is_obsolete, self._process_marks)):
                 del self._process_marks[target]
 
     def returned(self, request_id: str) -> bool:

@@ -643,6 +643,9 @@ class BaseActor:
     def _forget_member(self, member: RoleInstanceID) -> None:
         self._mailbox.forget(member)
 
+    def _forget_calls(self, is_obsolete: Callable[[tuple[str, str]], bool]) -> None:
+        self._mailbox.forget_calls(is_obsolete)
+
     def report(self) -> Report:
         """Describe this actor for others. See :meth:`roleml.core.actor.reports.Reports.make`."""
         return self._parts.reports.make()

@@ -24,6 +24,8 @@ class DeploymentState(TypedDict):
     saved: list[str]
     #: True if this process has received a part of its deployment from the caller
     is_deployed: bool
+    #: by relationship and `actor/role`: True if the caller has added that member. None if unknown.
+    members: dict[str, dict[str, bool]] | None
 
 
 def fingerprint(spec: object) -> str:
@@ -79,6 +81,14 @@ class Deployed:
                 return relationship == name and bool(added) and remaining.isdisjoint(added)
 
             self._changes = [(caller, undo) for caller, undo in self._changes if not is_undone(undo)]
+
+    def describe_members(self, caller: RoleInstanceID) -> dict[str, dict[str, bool]]:
+        """Return the members of all relationships, each with True if `caller` has added it."""
+        with self._relationships:
+            table = self._relationships.all_relationships()
+            changes = [undo.args for source, undo in self._changes if source == caller]
+        added = {(name, member) for name, *members in changes for member in members}
+        return {name: {str(each): (name, each) in added for each in table[name]} for name in table}
 
     def link(self, caller: RoleInstanceID, alias: str, original: str) -> None:
         """Make `alias` another name of a relationship, and remember it if it is new."""

@@ -59,6 +59,7 @@ class _ManagedActor(Protocol):
     def stop_role(self, name: str) -> None: ...
     def _end_deployed_role(self, name: str) -> list[str]: ...
     def _forget_member(self, member: RoleInstanceID) -> None: ...
+    def _forget_calls(self, is_obsolete: Callable[[tuple[str, str]], bool]) -> None: ...
     def _report_failures(self, wait_s: float) -> FailureReport: ...
 
 
@@ -263,6 +264,8 @@ class NativeRole(Role):
         self._deployed.undo_relationships(caller)
         self._deployed.roles.clear()
         self._deployed.managers.clear()
+        if len(self._actor.roles) == 1:  # no role is left that relies on its earlier calls
+            self._actor._forget_calls(lambda _: True)
         self._actor.wait_for_members(None, (), deployed=True)
         if saved := [name for name in names if name in self._actor._parts.checkpoints.waiting]:
             raise OSError(
@@ -283,6 +286,7 @@ class NativeRole(Role):
             "fingerprints": fingerprints,
             "saved": list(self._actor._parts.checkpoints.waiting),
             "is_deployed": caller in self._deployed.managers,
+            "members": self._deployed.describe_members(caller),
         }
 
     @_managers_only

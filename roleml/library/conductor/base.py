@@ -18,10 +18,15 @@ from roleml.core.builders.errors import ConfigError, Problems
 from roleml.core.context import ActorProfile, RoleInstanceID
 from roleml.core.role.base import MAX_KEY_BYTES, Role
 from roleml.core.role.channels import MemberChange, MemberHandler
-from roleml.core.role.exceptions import ChannelNotFoundError, HandlerError, RoleInteractionError
+from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, HandlerError, RoleInteractionError
 from roleml.core.role.types import TaskInvocation
 from roleml.library.conductor.deployment import AbsentError, Deployment, DeploymentError
-from roleml.library.conductor.expansion import expand, needs_expansion, reject_member_patterns
+from roleml.library.conductor.expansion import (
+    check_roles_in_profiles,
+    expand,
+    needs_expansion,
+    reject_member_patterns,
+)
 from roleml.library.conductor.helpers import is_random
 from roleml.library.conductor.leftovers import Leftovers
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
@@ -179,6 +184,8 @@ class Conductor(Role, Runnable):
         """Validate a configuration. Return it if it is fixed, and else its expansion."""
         if not (isinstance(config, Mapping) and config.get("fixed") is True):
             validate_run_spec_template(config, marks)
+            if Conductor.checks_actors.of(self):
+                check_roles_in_profiles(config)  # the expansion drops them
             config = expand(config, self.profile.name)
         validate_run_spec(config, marks, conductor=self.profile.name)
         return cast("RunSpec", config)
@@ -209,6 +216,11 @@ class Conductor(Role, Runnable):
         args = named_values(words.arguments)
         try:
             result = self._result_of(target, words.channel, args, key)
+        except CallerError as error:
+            if self.__may_need_attach(target):
+                hint = "This Conductor has no deployment: use 'configure FILE', or 'attach FILE' if one runs"
+                raise CallerError(f"{error}\n{hint}") from None
+            raise
         except ChannelNotFoundError as no_task:
             try:
                 result = self.call(target, words.channel, args)
@@ -218,6 +230,12 @@ class Conductor(Role, Runnable):
             answer = encodable(printable(str(result), indent=""), sys.stdout)
             print(answer)  # noqa: T201  # the answer to the command
         return result
+
+    def __may_need_attach(self, target: str | RoleInstanceID) -> bool:
+        """Return True if nothing is deployed, and the target is a relationship without members."""
+        if self.__deployment is not None or not isinstance(target, str):
+            return False
+        return Conductor.checks_actors.of(self) and not self.ctx.relationships.optional_members(target)
 
     def _result_of(
         self, target: str | RoleInstanceID, channel: str, args: Mapping[str, Any], key: str
@@ -270,6 +288,8 @@ class Conductor(Role, Runnable):
 
         The commands ``configure`` and ``attach`` call this. It raises the same errors as `configure`.
         """
+        if isinstance(cast("object", spec), str | Path):
+            raise TypeError(f"deploy takes a mapping; for a file, call configure({str(spec)!r})")
         if self.id not in self.ctx.relationships.optional_members("manager"):  # `run` may not have begun
             self.take_charge()
         leftovers = self.__leftovers if Conductor.checks_actors.of(self) else None
@@ -277,6 +297,8 @@ class Conductor(Role, Runnable):
             reject_member_patterns(spec)
         if needs_expansion(spec, self.profile.name):
             spec = self.__expand(spec)
+        elif leftovers is not None:
+            check_roles_in_profiles(spec)
         if leftovers is not None and not self.__is_attaching:
             self.__warn_of_seed(spec)
         for profile in spec.get("profiles") or ():

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Any, cast
 
 from roleml.core.actor.actor import BaseActor
@@ -24,11 +25,12 @@ from roleml.core.role.exceptions import (
     RoleInteractionError,
     TaskResultTimeoutError,
 )
-from roleml.library.conductor.leftovers import Leftovers, warn_of_unasked
+from roleml.library.conductor.leftovers import MOST_NAMES, Leftovers, warn_of_members, warn_of_unasked
 from roleml.library.conductor.types import RunSpec
 from roleml.names import with_released_names
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import RoleMLError
+from roleml.shared.units import some_of
 
 logger = logging.getLogger("roleml.conductor")
 
@@ -97,6 +99,8 @@ class Deployment:
         self.pending: set[str] = set()
         #: by actor: the completed actors that it has yet to get, if they are its members
         self._unsent: dict[str, set[str]] = {}
+        #: by running actor and relationship: the members that it lacks, and that are yet to be named or added
+        self._missing: dict[tuple[str, str], list[RoleInstanceID]] = {}
         self._wait_s = shared_wait_s(spec)
         self._listeners = {} if self._wait_s is None else listeners_in(spec)
 
@@ -121,6 +125,8 @@ class Deployment:
             self._raise_if_failed()
         finally:  # old code may be the cause of a failure
             self._check_code(actors)
+        if self._leftovers is not None and isinstance(self._role.base, BaseActor):
+            self._role.base._forget_calls(lambda target: target[1] in self._assignments(target[0]))
         logger.info("deploy completed")
 
     def _prepare(self, actors: Sequence[str]) -> None:
@@ -130,6 +136,7 @@ class Deployment:
         if self._leftovers.reload:
             self._ask_all(actors, "reload-modules", "to reload modules")
         states = self._ask_all(actors, "describe-deployment", "for old checkpoints and unsaved models")
+        self._warn_of_unknown_roles(states)
         if not self._leftovers.fresh:
             self._warn_of_checkpoints(states)
             return
@@ -147,6 +154,18 @@ class Deployment:
             for actor in sorted(states):
                 saved = [name for name in self._assignments(actor) if name in states[actor]["saved"]]
                 self._leftovers.warn_of_checkpoints(actor, saved)
+
+    def _warn_of_unknown_roles(self, states: Mapping[str, DeploymentState]) -> None:
+        """Name the members at these actors that are neither deployed nor hosted there."""
+        roles = {actor: {*state["hosted"], *self._assignments(actor)} for actor, state in states.items()}
+        unknown: set[str] = set()
+        for actor in self._spec.get("relationships") or ():
+            for member in chain.from_iterable(self._members(actor).values()):
+                if member.actor_name in roles and member.instance_name not in roles[member.actor_name]:
+                    unknown.add(str(member))
+        if unknown:
+            text = "the relationships name roles that are neither deployed nor their actor's own: %s; %s"
+            logger.warning(text, some_of(sorted(unknown), MOST_NAMES), "correct them, or add them to 'roles'")
 
     def _check_code(self, actors: Iterable[str]) -> None:
         if self._leftovers is not None:
@@ -250,6 +269,11 @@ class Deployment:
         self._warn_of_checkpoints(states)
         lacking = {actor for actor, state in states.items() if self._lacks_something(actor, state)}
         self.pending -= states.keys() - lacking
+        if self._leftovers is not None:
+            self._warn_of_unknown_roles(states)
+            for actor in sorted(states):
+                self._compare_relationships(actor, states[actor])
+            self._warn_of_missing_members(lacking)
         self._in_order(lambda actor: self._deploy(actor, states[actor]), lacking)
         completed = lacking - {actor for actor, _, _ in self._failures}
         self.pending -= completed
@@ -258,6 +282,32 @@ class Deployment:
         self._at_once(self._send_new_members, self._unsent.keys() - self.pending)
         self._check_code(states)
         self._raise_if_failed()
+
+    def _compare_relationships(self, actor: str, state: DeploymentState) -> None:
+        """Warn of an actor's extra members and missing links, and record its missing members."""
+        if state["members"] is None:
+            return
+        wanted = self._members(actor)
+        for name, members in state["members"].items():
+            deployed = {member for member, is_deployed in members.items() if is_deployed}
+            warn_of_members(actor, name, deployed.difference(map(str, wanted.get(name, ()))), "remove")
+        if actor in self.pending:  # it is about to get what it lacks
+            return
+        unsent = self._unsent.get(actor, ())
+        for name, instances in wanted.items():
+            missing = [each for each in instances if str(each) not in state["members"].get(name, ())]
+            self._missing[actor, name] = [each for each in missing if each.actor_name not in unsent]
+        for alias in (self._spec.get("relationship_links") or {}).get(actor, ()):
+            if alias not in state["members"]:
+                logger.warning("%s lacks this file's link %r; only 'configure' deploys it", actor, alias)
+
+    def _warn_of_missing_members(self, lacking: set[str]) -> None:
+        """Name the missing members that run. Those that are ``lacking`` get added, and the absent wait."""
+        absent = self.pending - lacking
+        for (actor, name), members in self._missing.items():
+            running = [str(each) for each in members if each.actor_name not in self.pending]
+            warn_of_members(actor, name, running, "add")
+            members[:] = [each for each in members if each.actor_name in absent]
 
     def _send_new_members(self, actor: str) -> None:
         """Give a running actor the completed members, and no others: the user may have removed those."""
@@ -279,8 +329,10 @@ class Deployment:
         if not hosted:
             raise HandlerError(f"{actor} does not report its roles")
         if actor in self.pending:
-            warn_of_unasked([actor], "for old checkpoints, or whether it runs this file's roles")
-        return {"hosted": hosted, "own": [], "fingerprints": {}, "saved": [], "is_deployed": is_deployed}
+            warn_of_unasked([actor], "for old checkpoints, or whether it runs this file's roles and members")
+        return DeploymentState(
+            hosted=hosted, own=[], fingerprints={}, saved=[], is_deployed=is_deployed, members=None
+        )
 
     def _lacks_something(self, actor: str, state: DeploymentState) -> bool:
         if wanted := self._assignments(actor):
@@ -307,6 +359,11 @@ class Deployment:
         """Return the configurations of an actor's roles, each as a mapping."""
         roles = (self._spec.get("roles") or {}).get(actor, {})
         return {name: role if isinstance(role, Mapping) else {"class": role} for name, role in roles.items()}
+
+    def _members(self, actor: str) -> dict[str, list[RoleInstanceID]]:
+        """Return the configured members of each relationship of an actor."""
+        relationships = (self._spec.get("relationships") or {}).get(actor, {})
+        return {name: members_of(name, members, actor) for name, members in relationships.items()}
 
     def _raise_if_failed(self) -> None:
         if self._failures:
@@ -430,10 +487,10 @@ class Deployment:
         contacts = {name: self._addresses.get(name, "") for name in filter(is_wanted, connections)}
         if contacts:
             yield "contacts", partial(call, "update-contacts", args={"contacts": contacts})
-        for name, members in (self._spec.get("relationships") or {}).get(actor, {}).items():
-            instances = members_of(name, members, actor)
+        for name, members in self._members(actor).items():
+            instances = members
             if is_wanted is not None:
-                instances = [each for each in instances if is_wanted(each.actor_name)]
+                instances = [each for each in members if is_wanted(each.actor_name)]
             if instances:
                 change = {"relationship_name": name, "op": "add", "instances": instances}
                 yield f"relationships '{name}'", partial(call, "update-relationship", args=change)

@@ -24,10 +24,12 @@ from roleml.library.conductor.helpers import (
 from roleml.library.conductor.types import RUN, TEMPLATE, RunSpec, RunSpecTemplate
 from roleml.shared.collections.name_index import NameIndex
 from roleml.shared.suggestions import nearest
+from roleml.shared.units import some_of
 
 logger = logging.getLogger("roleml.conductor")
 
 _ARGUMENTS = ("impl", "constructor_args")
+_PROFILE_KEYS = ("profiles", "profiles_separate", "profiles_individual")
 _KEYS_BY_ACTOR = ("roles", "relationships", "relationship_links", "connections")
 
 
@@ -91,6 +93,21 @@ def reject_member_patterns(spec: Mapping[str, Any]) -> None:
     problems.raise_if_any()
 
 
+def check_roles_in_profiles(spec: Mapping[str, Any]) -> None:
+    """Warn of roles and relationships within profiles. Raise ConfigError if there are no others to deploy."""
+    profiles = chain.from_iterable(spec.get(key) or () for key in _PROFILE_KEYS)
+    if names := [each["name"] for each in profiles if each.get("roles") or each.get("relationships")]:
+        text = (
+            f"the roles and relationships within the profiles of {some_of(names)} are not deployed; "
+            "move them to the sections 'roles' and 'relationships', or use 'roleml submit'"
+        )
+        if not any(map(spec.get, ("roles", "relationships", "relationship_rules"))):
+            problems = Problems()
+            problems.add(("profiles",), text)
+            problems.raise_if_any()
+        logger.warning("%s", text)
+
+
 def outline(template: Mapping[str, Any], conductor: str, warn: Callable[[str], object]) -> dict[str, Any]:
     """Work like `expand`, with less memory.
 
@@ -117,8 +134,7 @@ class _Actors:
 
     def __init__(self, template: Mapping[str, Any], conductor: str, warn: Callable[[str], object]) -> None:
         self._warn = warn
-        keys = ("profiles", "profiles_separate", "profiles_individual")
-        groups = [dict(addresses_in(template.get(key))) for key in keys]
+        groups = [dict(addresses_in(template.get(key))) for key in _PROFILE_KEYS]
         for group in groups:
             group.pop(conductor, None)
         batch, separate, individual = groups

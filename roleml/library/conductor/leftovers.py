@@ -56,7 +56,18 @@ class Leftovers:
                 logger.warning(text, module, names, reload)
 
     def _command(self, flag: str) -> str:
-        return f"'configure {self.file or 'FILE'} --{flag}'"
+        if self.file is None:
+            return f"a file instead of deploy(), with configure(file, {flag}=True)"
+        return f"'configure {self.file} --{flag}'"
+
+
+def warn_of_members(actor: str, relationship: str, members: Iterable[str], op: str) -> None:
+    """Name the members that `attach` does not add to a running actor, or does not remove from it."""
+    if names := some_of(sorted(members), MOST_NAMES):
+        difference = "lacks this file's members" if op == "add" else "keeps members that this file lacks"
+        change = f"call {actor}/actor update-relationship relationship_name={relationship} op={op}"
+        text = "relationship %r of %s %s: %s. Use '%s instances=MEMBER', or end the run with 'configure'"
+        logger.warning(text, relationship, actor, difference, names, change)
 
 
 def warn_of_unasked(actors: Iterable[str], question: str) -> None:

@@ -286,6 +286,39 @@ def test_with_random_templates_attach_needs_the_saved_file(lab: Lab, template: s
     assert lab.type("call board1/worker get-index") == index
 
 
+def test_attach_names_the_members_and_links_that_differ_from_the_file(lab: Lab) -> None:
+    config = json.loads(deploy_fleet(lab).read_text())
+    config["relationship_rules"]["server"] = {"worker": "board1", "spare": "board2/worker"}
+    config["relationship_links"] = {"server": {"helper": "worker"}}
+    lab.start_conductor()
+    lab.type(f"attach {lab.write(**config)}")
+    extra, link, missing = lab.warnings.splitlines()
+    assert "'worker' of server keeps members that this file lacks: board2/worker." in extra
+    assert "server lacks this file's link 'helper'" in link
+    assert "'spare' of server lacks this file's members: board2/worker." in missing
+    for warning in (extra, missing):
+        lab.type(warning.split("'")[-4].replace("MEMBER", "board2/worker"))
+    lab.type(f"attach {lab.write(**config)}")
+    assert lab.warnings == link
+
+
+def test_attach_names_neither_own_members_nor_late_boards(lab: Lab) -> None:
+    deploy_fleet(lab)
+    lab.made["server"].ctx.relationships.add_to_relationship("worker", at("own/worker"))
+    lab.boot("board3")
+    lab.type(f"attach {fleet(lab, 'board1', 'board2', 'board3', 'board4')}")
+    lab.boot("board4")
+    lab.await_log("deployed the roles of board4")
+    assert "relationship" not in lab.warnings
+
+
+def test_a_missing_member_that_was_offline_is_named_if_it_turns_out_to_run(lab: Lab) -> None:
+    deploy_fleet(lab)
+    lab.type(f"attach {fleet(lab, 'board1', 'board2', 'board3')}")
+    lab.boot("board3", {"worker": Worker()})
+    lab.await_log("'worker' of server lacks this file's members: board3/worker.")
+
+
 def test_a_subclass_keeps_its_own_command_attach() -> None:
     conductor = Conductor()
     conductor.cli.add_command("attach", lambda: "mine", expand_arguments=True)
@@ -410,6 +443,43 @@ def test_an_unsaved_model_can_be_rescued_from_its_checkpoint(lab: Lab, reboots: 
     lab.type(f"configure {second}")
     assert pickle.loads((lab.folder / "disk/model.pkl").read_bytes()).steps == 1000
     assert lab.type("call server/server fit") == 1
+
+
+class Asker(rml.Role):
+    @rml.Service(expand=True)
+    def prepare(self, _: rml.RoleInstanceID) -> None: ...
+
+    @rml.Task(expand=True)
+    def work(self, _: rml.RoleInstanceID) -> None: ...
+
+    @rml.Task(expand=True)
+    def relay(self, _: rml.RoleInstanceID, prepares: bool) -> None:
+        if prepares:
+            self.call(at("board/asker"), "prepare")
+        self.call_task(at("board/asker"), "work").result()
+
+
+@pytest.mark.parametrize("flag", ["", "--fresh"])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("board/asker prepare", "board/asker work"),
+        ("server/asker relay prepares=true", "server/asker relay prepares=false"),
+    ],
+)
+def test_calls_to_the_last_deployment_cast_no_doubt_on_a_result(
+    lab: Lab, flag: str, before: str, after: str
+) -> None:
+    lab.boot("server")
+    lab.boot("board")
+    file = lab.write("server", "board", roles={"server|board": {"asker": f"{HERE}.Asker"}})
+    lab.type(f"configure {file}")
+    lab.type(f"call {before}")
+    lab.boot("board")
+    lab.await_log("deployed the roles of board again")
+    lab.type(f"configure {file} {flag}")
+    lab.type(f"call {after}")
+    assert "restored no state" not in lab.warnings
 
 
 # edited code
@@ -546,6 +616,63 @@ def test_deploy_names_the_roles_that_no_actor_gets(lab: Lab) -> None:
     assert "nothing is deployed to 'bord1'" in lab.warnings
     with pytest.raises(ConfigError, match=r"actor name 'board\.\*' is not valid"):
         lab.conductor.deploy({**spec, "fixed": True, "roles": {"board.*": {"worker": WORKER}}})
+
+
+@pytest.mark.parametrize("way", ["template", "fixed", "deploy"])
+def test_roles_within_profiles_are_refused_if_alone_and_else_named(lab: Lab, way: str) -> None:
+    def deploy(**keys: Any) -> None:
+        spec: Any = {"profiles": [{"name": "server", "roles": {"worker": WORKER}}], **keys}
+        if way == "deploy":
+            lab.conductor.deploy(spec)
+        else:
+            lab.type(f"configure {lab.write(**spec, fixed=way == 'fixed')}")
+
+    deploy_fleet(lab)
+    lab.type("call server fit")
+    with pytest.raises(ConfigError, match=r"profiles of server are not deployed.*'roleml submit'"):
+        deploy()
+    assert lab.type("call server fit") == 2
+    deploy(roles=server())
+    assert lab.warnings.count("profiles of server are not deployed") == 1
+
+
+@pytest.mark.parametrize("command", ["configure", "attach"])
+def test_a_member_without_a_role_is_named(lab: Lab, command: str) -> None:
+    lab.boot("board", {"own": Worker()})
+    members = {"conductor": {"worker": ["board/wroker", "board/worker", "board/own", "outside/worker"]}}
+    lab.type(f"{command} {lab.write('board', roles={'board': {'worker': WORKER}}, relationships=members)}")
+    assert "neither deployed nor their actor's own: board/wroker;" in lab.warnings
+
+
+def test_a_simulation_or_a_hub_gets_no_warning_of_profiles_or_members(lab: Lab) -> None:
+    Conductor.checks_actors.put(lab.conductor, False)
+    lab.boot("board")
+    profiles = [{"name": "board", "roles": {"worker": WORKER}}]
+    lab.type(f"configure {lab.write(profiles=profiles, relationships={'board': {'peer': ['/none']}})}")
+    assert not lab.warnings
+
+
+def test_deploy_of_a_file_name_points_to_configure(lab: Lab) -> None:
+    name: Any = "run.yaml"
+    with pytest.raises(TypeError, match=r"call configure\('run\.yaml'\)"):
+        lab.conductor.deploy(name)
+
+
+def test_the_advice_after_deploy_says_that_it_needs_a_file(lab: Lab) -> None:
+    file = train_and_cut_the_power(lab)
+    lab.conductor.deploy(json.loads(file.read_text()))
+    assert "use a file instead of deploy(), with configure(file, fresh=True)" in lab.warnings
+
+
+def test_a_call_on_a_restarted_conductor_points_to_attach(lab: Lab) -> None:
+    file = deploy_fleet(lab)
+    lab.start_conductor()
+    with pytest.raises(rml.CallerError, match=r"(?s)has no role 'server'.*'attach FILE'"):
+        lab.type("call server fit")
+    lab.type(f"attach {file}")
+    with pytest.raises(rml.CallerError, match="did you mean 'server'") as typo:
+        lab.type("call servr fit")
+    assert "attach" not in str(typo.value)
 
 
 def test_a_conductor_reads_no_input_in_a_notebook(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
