@@ -49,8 +49,9 @@ class Deployed:
     def __init__(self, me: str, relationships: Relationships) -> None:
         self._me = me
         self._relationships = relationships
-        #: the fingerprints of the roles by name, in the order assigned
-        self.roles: dict[str, str] = {}
+        self.roles: list[str] = []
+        #: the last fingerprint of each name in `roles`
+        self.fingerprints: dict[str, str] = {}
         #: the managers that have sent contacts, relationships or roles
         self.managers: set[RoleInstanceID] = set()
         #: who changed a relationship, and how to undo it; guarded by the lock of the relationships

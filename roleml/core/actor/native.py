@@ -230,7 +230,9 @@ class NativeRole(Role):
         self._refuse_for_myself(name)
         checksum = fingerprint(spec)
         cls = self._actor.install_role(name, spec)
-        self._deployed.roles[name] = checksum
+        self._deployed.fingerprints[name] = checksum
+        if name not in self._deployed.roles:
+            self._deployed.roles.append(name)
         self._deployed.managers.add(caller)
         self._report(self.role_assigned, name=name, cls=cls.__name__)
 
@@ -239,7 +241,8 @@ class NativeRole(Role):
     def terminate_role(self, _: RoleInstanceID, name: str) -> None:
         self._refuse_for_myself(name)
         self._actor.stop_role(name)
-        self._deployed.roles.pop(name, None)
+        if name in self._deployed.roles:
+            self._deployed.roles.remove(name)
         self._report(self.role_removed, name=name)
 
     @_managers_only
@@ -256,7 +259,7 @@ class NativeRole(Role):
         Return a sentence for each element that could not be written to its destination. If its role has a
         checkpoint, that stays, and this task fails in the end: the next role would continue from it unasked.
         """
-        names = [name for name in reversed(list(self._deployed.roles)) if name in self._actor.roles]
+        names = [name for name in reversed(self._deployed.roles) if name in self._actor.roles]
         failures = []
         for name in names:
             failures += self._actor._end_deployed_role(name)
@@ -279,7 +282,9 @@ class NativeRole(Role):
     def describe_deployment(self, caller: RoleInstanceID) -> DeploymentState:
         """Return the roles that this actor runs, and those that its checkpoint waits for."""
         hosted = list(self._actor.roles)
-        fingerprints = {name: it for name, it in self._deployed.roles.copy().items() if name in hosted}
+        fingerprints = {
+            name: self._deployed.fingerprints[name] for name in self._deployed.roles if name in hosted
+        }
         return {
             "hosted": hosted,
             "own": [name for name in hosted if name not in fingerprints],
