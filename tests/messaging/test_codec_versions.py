@@ -87,15 +87,27 @@ def test_a_receiver_that_is_ahead_of_its_known_base_skips_the_earlier_patches():
 
 
 @pytest.mark.parametrize("stride", [7, 100_000])
-def test_the_patches_for_a_straggler_are_bounded(stride):
+def test_the_patches_for_a_straggler_are_bounded(stride, monkeypatch):
+    monkeypatch.setattr(versions, "MOST_VERSIONS", 64)
     weights = noise(100_000)
     history = history_of(weights)
-    for _ in range(2 * MOST_VERSIONS):
+    for _ in range(128):
         weights[::stride] += noise(len(weights[::stride])) % 64 + 1
         history.add(codec.encode(weights), needed_after=1)
     kept = [entry for base in range(1, history.version) if type(entry := history.entries(base)[0][0]) is list]
-    assert 1 < len(kept) <= MOST_VERSIONS
+    assert 1 < len(kept) <= 64
     assert payload_bytes(kept[0]) <= MOST_PATCH_SHARE * weights.nbytes
+
+
+def test_a_member_whose_download_has_taken_hundreds_of_versions_catches_up_with_patches():
+    weights = noise(500_000)
+    history = history_of(weights)
+    held = rebuilt(history)
+    for version in range(300):
+        weights[version::10_000] += 1
+        history.add(codec.encode(weights), needed_after=1)
+    assert payload_bytes(history.entries(1)[0]) < weights.nbytes / 10
+    assert rebuilt(history, held, 1).to_frame() == codec.encode(weights).to_frame()
 
 
 @pytest.mark.parametrize("stride", [1, 100])
@@ -154,7 +166,7 @@ DAMAGED = {
     "a huge block": ([[patch(block=2**60)]], "does not have"),
     "a negative block": ([[patch(block=-1)]], "does not have"),
     "wrong fields": ([[[2, 0]]], "two integers"),
-    "endless patches": ([[patch()] * (MOST_VERSIONS + 1)], "more than 64 patches"),
+    "endless patches": ([[patch()] * (MOST_VERSIONS + 1)], "more than 1024 patches"),
     "a buffer that is not held": ([[], []], "entry 1"),
     "a size": ([2**60], "entry 0"),
     "a repeat of a repeat": ([[], 0, 1], "entry 2"),

@@ -24,8 +24,9 @@ from roleml.messaging.exceptions import DecodeError
 from roleml.shared.crc import crc32
 from roleml.shared.spool import belongs_on_disk, spool
 
-#: A buffer's patches are from at most so many versions, and have at most this share of its size.
-MOST_VERSIONS, MOST_PATCH_SHARE = 64, 0.25
+#: A buffer's patches are from at most so many versions, and have at most this share of its size. A member
+#: whose whole download outlasts these limits never catches up, so they are generous.
+MOST_VERSIONS, MOST_PATCH_SHARE = 1024, 0.25
 #: the number of entries that may name the same earlier buffer
 MOST_REPEATS = 3
 
