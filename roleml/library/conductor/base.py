@@ -22,10 +22,10 @@ from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, Handl
 from roleml.core.role.types import TaskInvocation
 from roleml.library.conductor.deployment import AbsentError, Deployment, DeploymentError
 from roleml.library.conductor.expansion import (
-    check_roles_in_profiles,
     expand,
     needs_expansion,
     reject_member_patterns,
+    warn_of_roles_in_profiles,
 )
 from roleml.library.conductor.helpers import is_random
 from roleml.library.conductor.leftovers import Leftovers
@@ -185,7 +185,7 @@ class Conductor(Role, Runnable):
         if not (isinstance(config, Mapping) and config.get("fixed") is True):
             validate_run_spec_template(config, marks)
             if Conductor.checks_actors.of(self):
-                check_roles_in_profiles(config)  # the expansion drops them
+                warn_of_roles_in_profiles(config)  # the expansion drops them
             config = expand(config, self.profile.name)
         validate_run_spec(config, marks, conductor=self.profile.name)
         return cast("RunSpec", config)
@@ -298,7 +298,7 @@ class Conductor(Role, Runnable):
         if needs_expansion(spec, self.profile.name):
             spec = self.__expand(spec)
         elif leftovers is not None:
-            check_roles_in_profiles(spec)
+            warn_of_roles_in_profiles(spec)
         if leftovers is not None and not self.__is_attaching:
             self.__warn_of_seed(spec)
         for profile in spec.get("profiles") or ():

@@ -93,19 +93,15 @@ def reject_member_patterns(spec: Mapping[str, Any]) -> None:
     problems.raise_if_any()
 
 
-def check_roles_in_profiles(spec: Mapping[str, Any]) -> None:
-    """Warn of roles and relationships within profiles. Raise ConfigError if there are no others to deploy."""
+def warn_of_roles_in_profiles(spec: Mapping[str, Any]) -> None:
+    """Name the profiles that have roles or relationships. This is no error: their actors may run them."""
     profiles = chain.from_iterable(spec.get(key) or () for key in _PROFILE_KEYS)
     if names := [each["name"] for each in profiles if each.get("roles") or each.get("relationships")]:
-        text = (
-            f"the roles and relationships within the profiles of {some_of(names)} are not deployed; "
-            "move them to the sections 'roles' and 'relationships', or use 'roleml submit'"
+        logger.warning(
+            "the roles and relationships within the profiles of %s are not deployed; "
+            "move them to the sections 'roles' and 'relationships', or use 'roleml submit'",
+            some_of(names),
         )
-        if not any(map(spec.get, ("roles", "relationships", "relationship_rules"))):
-            problems = Problems()
-            problems.add(("profiles",), text)
-            problems.raise_if_any()
-        logger.warning("%s", text)
 
 
 def outline(template: Mapping[str, Any], conductor: str, warn: Callable[[str], object]) -> dict[str, Any]:

@@ -619,21 +619,15 @@ def test_deploy_names_the_roles_that_no_actor_gets(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("way", ["template", "fixed", "deploy"])
-def test_roles_within_profiles_are_refused_if_alone_and_else_named(lab: Lab, way: str) -> None:
-    def deploy(**keys: Any) -> None:
-        spec: Any = {"profiles": [{"name": "server", "roles": {"worker": WORKER}}], **keys}
-        if way == "deploy":
-            lab.conductor.deploy(spec)
-        else:
-            lab.type(f"configure {lab.write(**spec, fixed=way == 'fixed')}")
-
-    deploy_fleet(lab)
-    lab.type("call server fit")
-    with pytest.raises(ConfigError, match=r"profiles of server are not deployed.*'roleml submit'"):
-        deploy()
-    assert lab.type("call server fit") == 2
-    deploy(roles=server())
-    assert lab.warnings.count("profiles of server are not deployed") == 1
+def test_roles_within_profiles_are_named_and_an_actor_that_runs_them_is_reached(lab: Lab, way: str) -> None:
+    lab.boot("board", {"worker": Worker(index=7)})
+    spec: Any = {"profiles": [{"name": "board", "roles": {"worker": WORKER}}]}
+    if way == "deploy":
+        lab.conductor.deploy(spec)
+    else:
+        lab.type(f"configure {lab.write(**spec, fixed=way == 'fixed')}")
+    assert lab.warnings.count("profiles of board are not deployed") == 1
+    assert lab.type("call board/worker get-index") == 7
 
 
 @pytest.mark.parametrize("command", ["configure", "attach"])
