@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from roleml.core.builders.errors import Problems
+from roleml.core.builders.errors import Problems, UnknownKeyError
 from roleml.core.builders.keys import ACTOR, ROLE
 from roleml.core.builders.value_types import (
     Anything,
@@ -195,6 +195,10 @@ LIST = Record(
 
 _STACK_KEYS = ("stack", "batch")
 _NO_COMMANDS = "remove this key: these actors already have their roles, so there is no Conductor"
+_NO_COUNT = (
+    "a list of actors has no 'count'; write one profile for each actor. Or keep only 'name' and 'count' in "
+    "'profiles', and write 'roles: {ACTOR.*: ...}' and 'relationship_rules: {ACTOR.*: {NAME: OTHER/ROLE}}'"
+)
 
 
 def value_of(section: Mapping[str, Any], key: str) -> Any:
@@ -260,6 +264,10 @@ def check_list(config: Mapping[str, Any], marks: Marks | None) -> None:
     The values in `experiment` are left to `check_section`. `marks` has the YAML positions for the messages.
     """
     problems = Problems(marks)
+    for position, profile in enumerate(config.get("profiles") or ()):
+        if isinstance(profile, Mapping) and "count" in profile:
+            problems.add(("profiles", position, "count"), _NO_COUNT, UnknownKeyError)
+    problems.raise_if_any()
     LIST.check(config, (), problems)
     problems.raise_if_any()
     for position, name in repeated(profile["name"] for profile in config["profiles"]):

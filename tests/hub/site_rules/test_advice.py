@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 import yaml
 
+from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_user.packing import Draft, read_submission
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
@@ -73,10 +74,12 @@ def test_a_list_of_actors_with_own_roles_comes_to_run_at_invited_sites(sites):
     server = {"name": "server", "roles": {"adder": {"class": "advised_roles.Server"}}}
     client = {"name": "client", "count": 2, "roles": {"counter": {"class": "advised_roles.Client"}}}
     config = {"profiles": [server, client]}
-    with pytest.raises(CommandError, match=r"(?s)list of actors.*'roles: .*rules: .*call ACTOR/ROLE TASK"):
+    with pytest.raises(ConfigError, match=r"list of actors has no 'count'.*'roles: .*'relationship_rules: "):
         run(config)
     config["roles"] = {"server": server.pop("roles"), "client.*": client.pop("roles")}
     config["relationship_rules"] = {"server": {"client": "client.*/counter"}}
+    with pytest.raises(CommandError, match=r"when the run ends.*experiment: \{commands: \[call "):
+        run(config)
     config["experiment"] = {"commands": ["call server/adder total"]}
     refusal = run(config).reasons[0]
     option = re.search("add '(.*?)' under 'options' of the server's role", refusal)[1]
