@@ -14,7 +14,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.actor.actor import failures_of
-from roleml.core.actor.senders import value_sender
+from roleml.core.actor.senders import value_sender, worker_pool
 from roleml.shared.interruptions import StopSignals
 from roleml.testing import hosted
 from tests.actors import DEADLINE_S, in_thread, wait_until
@@ -107,10 +107,12 @@ def test_the_jobs_of_a_map_that_was_left_give_no_warning(actors, caplog, monkeyp
         with pytest.raises(concurrent.futures.TimeoutError):
             next(role.workers.map("hold", [{"n": 0}, {"n": 1}], timeout=0))
 
-    monkeypatch.setattr("roleml.core.actor.senders.worker_pool._leave_pool", lambda _: None)  # it is late
+    leave_pool, late = worker_pool._leave_pool, queue.SimpleQueue()
+    monkeypatch.setattr(worker_pool, "_leave_pool", late.put)
     role, ended = start_search(actors, run)
     assert ended.get(timeout=DEADLINE_S) is None
     role.base.stop()
+    leave_pool(late.get(timeout=DEADLINE_S))
     assert complaints(caplog) == []
 
 
