@@ -42,7 +42,8 @@ def pool(folder, center="Mapper", **sections):
 
 def check_answers(app, jobs):
     answers = app.traces("answers")
-    assert {answer["x"] for answer in answers} == set(range(jobs))
+    # a killed centre may have traced one answer more than its checkpoint counts
+    assert {answer["x"] for answer in answers} - {jobs} == set(range(jobs))
     assert all(answer["square"] == answer["x"] ** 2 for answer in answers)
 
 
