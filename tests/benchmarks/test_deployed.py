@@ -82,6 +82,7 @@ def test_a_peer_that_does_not_finish_gets_no_ratio(monkeypatch):
 
 
 @pytest.mark.long
+@pytest.mark.cold_starts  # the benchmark ends only its own descendants
 def test_roleml_moves_the_model_only_twice_in_each_round_on_a_breaking_link(tmp_path):
     options = ["--link", "breaking", "--quick", "--json", tmp_path / "rows.json"]
     without_peers = os.environ | {"FLOWER_PYTHON": "", "NVFLARE_PYTHON": ""}
