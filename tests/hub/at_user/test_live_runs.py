@@ -220,7 +220,7 @@ def test_actors_may_only_have_the_same_folder_of_modules() -> None:
     [
         (actors({"name": "conductor"}), "has its own actor 'conductor'; rename yours"),
         (actors({"name": "hub-recorder"}), "has its own actor 'hub-recorder'"),
-        (actors(worker1={"count": 2}), r"profiles\[1\].count: unknown key"),
+        (actors(worker1={"count": 2}), r"profiles\[1\].count: a list of actors has no"),
         (actors({"relationships": {"worker": "a/b/c"}}), "'a/b/c' is not a role instance"),
         (actors({"roles": {"center": WORKER}}), "does not say when the run ends; .* a role with run"),
         (actors(fleet={"actors": "x"}), "no actor matches x"),
