@@ -277,7 +277,8 @@ class Deployment:
         self._in_order(lambda actor: self._deploy(actor, states[actor]), lacking)
         completed = lacking - {actor for actor, _, _ in self._failures}
         self.pending -= completed
-        for actor in (*self._first, *self._rest):
+        with_all_members = {actor for actor in completed if not _is_running(states[actor])}
+        for actor in {*self._first, *self._rest} - with_all_members:
             self._unsent.setdefault(actor, set()).update(completed)
         self._at_once(self._send_new_members, self._unsent.keys() - self.pending)
         self._check_code(states)
@@ -481,7 +482,7 @@ class Deployment:
     def _member_steps(
         self, actor: str, is_wanted: Callable[[str], bool] | None = None
     ) -> Iterator[tuple[str, _Call]]:
-        """Yield the steps that give an actor its contacts and members: all, or those of the wanted actors."""
+        """Yield the steps that give an actor its contacts and members. `is_wanted` filters their actors."""
         call = partial(self._role.call, _native(actor))
         connections = (self._spec.get("connections") or {}).get(actor, ())
         contacts = {name: self._addresses.get(name, "") for name in filter(is_wanted, connections)}
