@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from roleml.library.recorder.entries import RECORD, read_record
+from roleml.shared.process_tree import status_fields
 from tests.broker.fixtures import vhost_on
 from tests.faults.proxy import Proxy
 from tests.hub.live_world import Application, logs_of, stored_run
@@ -42,8 +43,7 @@ def pool(folder, center="Mapper", **sections):
 
 def check_answers(app, jobs):
     answers = app.traces("answers")
-    # a killed centre may have traced one answer more than its checkpoint counts
-    assert {answer["x"] for answer in answers} - {jobs} == set(range(jobs))
+    assert {answer["x"] for answer in answers} == set(range(jobs))
     assert all(answer["square"] == answer["x"] ** 2 for answer in answers)
 
 
@@ -189,6 +189,8 @@ def test_an_elastic_pool_ends_with_the_right_results_whatever_happens(breakable_
                 name = draws.choice(["hub", *running])
                 for pid in world.processes(name):
                     world.kill(name, pid)
+                    # its last trace must not count as the work of its successor
+                    world.until(lambda pid=pid: not status_fields(pid))
             elif fault == "hub":
                 world.end("hub")
                 world.start_all("hub")
