@@ -94,7 +94,7 @@ def reject_member_patterns(spec: Mapping[str, Any]) -> None:
 
 
 def warn_of_roles_in_profiles(spec: Mapping[str, Any]) -> None:
-    """Name the profiles that have roles or relationships. This is no error: their actors may run them."""
+    """Name the profiles with roles or relationships. This is not an error: their actors may run them."""
     profiles = chain.from_iterable(spec.get(key) or () for key in _PROFILE_KEYS)
     if names := [each["name"] for each in profiles if each.get("roles") or each.get("relationships")]:
         logger.warning(
