@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.flags import add_flags, given_data, given_flags
 from roleml.shared.extras import missing_extra
 from roleml.shared.output import fitted
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, strict_json
 from roleml.shared.system_errors import is_disk_full
 from roleml.shared.usage import CommandError
 
@@ -57,7 +56,7 @@ def run(arguments: argparse.Namespace) -> int:
         if arguments.json:
             if not found:
                 raise CommandError("--json needs datasets with the constructor data, table or images")
-            print(json.dumps(Schema.merged(data.schema.to_dict() for data in found).to_dict(), indent=1))
+            print(strict_json(Schema.merged(data.schema.to_dict() for data in found).to_dict(), indent=1))
             return 0
     except (OSError, ValueError, TypeError, ImportError) as error:
         if is_disk_full(error):

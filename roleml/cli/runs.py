@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 from typing import Any
 
 from roleml.cli.command import at_least
@@ -11,6 +10,7 @@ from roleml.cli.hub import owner
 from roleml.cli.hub.submitted import list_runs
 from roleml.cli.hub.user import add_login, say
 from roleml.hosting.foreground import telling
+from roleml.shared.printable import strict_json
 from roleml.shared.shell import quote_path
 from roleml.shared.usage import CommandError
 
@@ -67,7 +67,7 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.record or _owner_flag(arguments) or is_device:
         return _of_record(argparse.Namespace(**{**vars(arguments), "folder": folder}))
     if arguments.json:
-        print(json.dumps([{"folder": str(each.folder), **each.to_json()} for each in runs], indent=2))
+        print(strict_json([{"folder": each.folder, **each.to_json()} for each in runs], indent=2))
     else:
         print(table(runs) if runs else "there are no runs yet; 'roleml simulate CONFIG' records one")
         for file in devices:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import json
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -13,6 +14,7 @@ from roleml.cli.watching import add_recording, add_tracking, write_report
 from roleml.hosting.foreground import NO_BROKER, ending, tell
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.output import fitted, print_path, streams_are_merged
+from roleml.shared.printable import strict_json
 from roleml.shared.shell import join_words
 from roleml.shared.stop_limit import stop_limit
 from roleml.shared.usage import CommandError
@@ -245,7 +247,7 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
                 write_report(front_end.shown_folder)
             return code
         if arguments.json:
-            text = outcome.to_json()
+            text = strict_json(json.loads(outcome.to_json()))
         elif experiment.short is None:
             text = summaries.summary(outcome)
         else:

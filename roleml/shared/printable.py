@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import csv
+import json
+import math
+import os
 import re
 from collections.abc import Iterable, Sequence
 from numbers import Number
-from typing import IO
+from typing import IO, Any
 from unicodedata import category
 
 #: The word "password" stays, since messages have it in their examples.
@@ -48,6 +51,35 @@ def encodable(text: str, stream: IO[str]) -> str:
     if text.isascii() or not isinstance(encoding, str):
         return text
     return text.encode(encoding, "backslashreplace").decode(encoding)
+
+
+def without_surrogates(text: str) -> str:
+    r"""Return a text that UTF-8 can encode. A file name in another encoding gets escapes, as ``\udce9``."""
+    return text.encode(errors="backslashreplace").decode()
+
+
+def strict_json(value: object, *, indent: int | None = None) -> str:
+    """Return JSON that any parser accepts: NaN and infinity become null, and lone surrogates are escaped.
+
+    Values and keys without a JSON type become strings. A path keeps its surrogates, so that it still opens.
+    """
+    return json.dumps(_json_value(value), indent=indent)
+
+
+def _json_value(value: object) -> Any:
+    if isinstance(value, dict):
+        return {_json_key(key): _json_value(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_json_value(item) for item in value]
+    if isinstance(value, float) and not math.isfinite(value):
+        return None
+    return str(value) if isinstance(value, os.PathLike) else _json_key(value)
+
+
+def _json_key(value: object) -> object:
+    if value is None or isinstance(value, int | float):
+        return value
+    return without_surrogates(value if isinstance(value, str) else str(value))
 
 
 def as_cell(text: str) -> str:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.shared.output import fitted
+from roleml.shared.printable import strict_json
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError, reading
 
@@ -59,7 +59,7 @@ def run(arguments: argparse.Namespace) -> int:
     errors = sum(row["severity"] == "error" for row in rows)
     warnings = sum(row["severity"] == "warning" for row in rows)
     if arguments.json:
-        print(json.dumps(rows, indent=2))
+        print(strict_json(rows, indent=2))
     else:
         for row in rows:
             place = ":".join(str(row[key]) for key in ("file", "line", "column") if row[key] is not None)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 import os
 from collections.abc import Iterator
 from dataclasses import asdict
@@ -14,7 +13,7 @@ from roleml.cli.launch import add_management, broker_url, rabbitmq_chosen
 from roleml.cli.surveying import surveying
 from roleml.hosting.foreground import NO_BROKER
 from roleml.shared.interruptions import Interruption
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, strict_json
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -75,7 +74,7 @@ def run(arguments: argparse.Namespace) -> int:
     except ValueError as error:
         raise CommandError(str(error)) from error
     if arguments.json:
-        print(json.dumps([{"code": each.code, **asdict(each)} for each in found], indent=2))
+        print(strict_json([{"code": each.code, **asdict(each)} for each in found], indent=2))
     if any((finding.level, finding.subject) == ("error", "connection") for finding in found):
         return NO_BROKER
     bad = {"error", "warning"} if arguments.strict else {"error"}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
@@ -11,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from roleml.cli.hub.user import print_listing, say
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, strict_json
 from roleml.shared.shell import quote_path
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
@@ -204,7 +203,7 @@ def decide_or_list(folder: Path, arguments: argparse.Namespace) -> int:
     if arguments.accept_keys is not None:
         change = consent_to_keys(record.folder, arguments.accept_keys)
         if arguments.json:
-            print(json.dumps(asdict(change), indent=2))
+            print(strict_json(asdict(change), indent=2))
         if change.summary:
             say(f"the site accepts the keys ({change.summary}) when it next reaches the hub")
         else:
@@ -217,7 +216,7 @@ def decide_or_list(folder: Path, arguments: argparse.Namespace) -> int:
     else:
         return list_site_runs(record, as_json=arguments.json, in_full=arguments.all)
     if arguments.json:
-        print(json.dumps(asdict(run), indent=2))
+        print(strict_json(asdict(run), indent=2))
     else:
         print("\n".join(site_table(record, [run])), flush=True)
     _print_next_steps(record, run)
@@ -230,7 +229,7 @@ def _print_trial(record: SiteRecord, id: str, *, as_json: bool) -> int:
 
     has_worked, output = try_run(record, id)
     if as_json:
-        print(json.dumps({"has_worked": has_worked, "output": output}, indent=2))
+        print(strict_json({"has_worked": has_worked, "output": output}, indent=2))
     else:
         print(printable(output, indent=""), flush=True)
     if not has_worked:

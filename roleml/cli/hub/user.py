@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import inspect
-import json
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least
 from roleml.hosting.foreground import Command, telling
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, strict_json
 
 if TYPE_CHECKING:
     from roleml.hub.at_user.client import HubClient
@@ -70,6 +69,6 @@ def say(*lines: str) -> None:
 def print_listing(entries: Sequence[Any], table: list[str], *, as_json: bool) -> None:
     """Print dataclasses as JSON, or else the lines of their table."""
     if as_json:
-        print(json.dumps(list(map(asdict, entries)), indent=2), flush=True)
+        print(strict_json(list(map(asdict, entries)), indent=2), flush=True)
     else:
         print("\n".join(table), flush=True)

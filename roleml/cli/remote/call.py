@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import json
 from collections.abc import Sequence
 from typing import Any
 
 from roleml.cli.command import positive
 from roleml.cli.launch import add_observing
 from roleml.hosting.foreground import telling
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, strict_json
 from roleml.shared.usage import CommandError
 
 DESCRIPTION = """\
@@ -65,7 +64,7 @@ def run(arguments: argparse.Namespace) -> int:
         else:
             result = observer.call(target, arguments.channel, args, payloads)
     if arguments.json:
-        print(json.dumps(result, default=str))
+        print(strict_json(result))
     elif result is not None:
         print(printable(str(result), indent=""))
     return 0

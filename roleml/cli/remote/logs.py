@@ -17,7 +17,7 @@ from roleml.cli.surveying import expected_actors, surveyor_of
 from roleml.hosting.foreground import telling
 from roleml.runs.log_times import log_time
 from roleml.shared.interruptions import Interruption
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, strict_json
 from roleml.shared.units import counted
 from roleml.shared.waiting import take_within
 
@@ -159,7 +159,7 @@ def _show(
     records = [each for each in lines if _importance(each.level) >= lowest][:most]
     for record in records:
         if arguments.json:
-            print(record.to_json(), flush=True)
+            print(strict_json(record._asdict()), flush=True)
         else:
             at = log_time(record.time, virtual=virtual)
             text = f"{at} {record.actor} {record.level} [{record.logger}] {record.text}"

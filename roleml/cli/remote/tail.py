@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 import queue
 import time
 from typing import TYPE_CHECKING, Any
@@ -12,7 +11,7 @@ from roleml.cli.command import at_least
 from roleml.cli.launch import add_observing
 from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, strict_json
 from roleml.shared.waiting import take
 
 if TYPE_CHECKING:
@@ -65,7 +64,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _show(arrival: Arrival, *, as_json: bool) -> None:
     if as_json:
         line = {"time": time.time(), **arrival._asdict(), "args": dict(arrival.args)}
-        print(json.dumps(line, default=str), flush=True)
+        print(strict_json(line), flush=True)
         return
     args = ", ".join(f"{name}={_shown(value)}" for name, value in arrival.args.items())
     payloads = f" + {', '.join(arrival.payloads)}" if arrival.payloads else ""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 import shutil
 import time
 from dataclasses import asdict
@@ -21,6 +20,7 @@ from roleml.cli.status.invitation import (
 from roleml.cli.surveying import expected_actors, surveying, surveyor_of
 from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
+from roleml.shared.printable import strict_json
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ def run_status(arguments: argparse.Namespace) -> int:
             actor["set_aside"] = actor["dead_lettered"]  # its earlier name
         if overview is not None:
             actors[HUB] |= asdict(overview)
-        print(json.dumps(actors, indent=2))
+        print(strict_json(actors, indent=2))
     else:
         # the width is 0 without a terminal, which means no limit
         print("\n".join(lines(survey, width=shutil.get_terminal_size((0, 0)).columns)))
@@ -124,7 +124,7 @@ def _print_hub(overview: Overview, arguments: argparse.Namespace, broker: str | 
     from roleml.hub.common.status_text import status_lines
 
     if arguments.json:
-        print(json.dumps({HUB: asdict(overview)}, indent=2))
+        print(strict_json({HUB: asdict(overview)}, indent=2))
     else:
         print("\n".join(status_lines(overview)))
     expires_soon = warn_about_certificates(broker, arguments.name)
