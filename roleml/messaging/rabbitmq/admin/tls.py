@@ -8,12 +8,15 @@ from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared.certificates import Certificate, certificates_in, first_end, parse_certificates
 
 TIMEOUT_S = 3.0
+#: OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name. All other checks of a chain remain.
+_IGNORE_DATES = 0x200000
 
 
 def certificate_ends(url: BrokerURL) -> dict[str, float]:
     """Return the ends of certificates in seconds since 1970, by holder: nodes, authority and user.
 
-    A node is left out if no connection to it can be opened. Its authority is only known from the URL.
+    Expired certificates are included. A node is left out if it is unreachable, or its certificate is not
+    trusted. Its authority is only known from the URL.
     """
     if url.scheme != "amqps":
         return {}
@@ -33,6 +36,7 @@ def _shown(url: BrokerURL, host: str, port: int) -> Certificate | None:
     try:
         context = url.tls()
         assert context is not None
+        context.verify_flags |= _IGNORE_DATES  # this connection carries no data
         with (
             _open_socket(url, host, port) as plain,
             context.wrap_socket(plain, server_hostname=url.options.get("server_name", host)) as secure,
