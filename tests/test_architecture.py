@@ -86,7 +86,9 @@ HEAVY = {
 TIME_OF_DAY = {
     "roleml/shared/accounting/call_log.py",
     "roleml/cli/prometheus/collector.py",
+    "roleml/cli/prometheus/hub_collector.py",  # the age of a run's end
     "roleml/cli/remote/tail.py",
+    "roleml/cli/status/command.py",  # the age of a run's end
     "roleml/hub/execution/journal.py",
     "roleml/hub/execution/process.py",
     "roleml/hub/execution/supervisor.py",  # the age of a file

@@ -2,18 +2,46 @@
 groups:
   - name: roleml-hub
     rules:
-      # The metric is absent if the exporter is down. It cannot start while the broker is unreachable.
+      # The hubs whose state is unknown: the hub does not answer, or its exporter does not. An exporter that you remove from
+      # Prometheus counts for an hour. One that has never answered is only recognised if its job is named "roleml".
+      - record: roleml:silent_hubs
+        expr: |
+          roleml_hub_online == 0
+          or (last_over_time(roleml_hub_online[1h]) unless roleml_hub_online)
+          or (up == 0 and (roleml:silent_hubs or up{job="roleml"}))
+
+      # A silent hub has no metrics, but its problems remain. The last line of a rule keeps its alerts until the hub answers.
+      - record: roleml:held_alerts
+        expr: max without (alertstate) (ALERTS{alertname=~"RoleML.*"}) and on (job, instance) roleml:silent_hubs
+
+      # The exporter cannot start while the broker is unreachable.
       - alert: RoleMLHubOffline
-        expr: roleml_hub_online == 0 or absent(roleml_hub_online)
+        expr: roleml:silent_hubs or on () absent(roleml_hub_online)
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: The hub does not answer.
           description: Check the hub, its broker and the exporter, whose output names the cause.
 
-      # A paused hub answers, but none of its runs can continue.
+      # This covers all codes that should raise an alert. It leaves out only those that a rule below describes in more detail.
+      - alert: RoleMLProblem
+        expr: |
+          roleml_hub_problem{code!~"hub-paused|site-offline|run-hanging|run-failed|certificate-expiring"} == 2
+          or on (job, instance) roleml:held_alerts{alertname="RoleMLProblem"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ if $labels.site }}The site {{ $labels.site }}{{ else if $labels.run }}Run {{ $labels.run }}{{ else }}The study{{ end }}
+            has the problem {{ $labels.code }}.
+          description: >-
+            '{{ with $labels.run }}roleml watch {{ . }}{{ else }}roleml devices --attention{{ end }}' shows the cause.
+
+      # A paused hub answers, but none of its runs can continue. A pause outside its `hours` does not count.
       - alert: RoleMLHubPaused
-        expr: roleml_hub_paused == 1
+        expr: |
+          max without (code) (roleml_hub_problem{code="hub-paused"})
+          or on (job, instance) roleml:held_alerts{alertname="RoleMLHubPaused"}
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -26,17 +54,23 @@ groups:
         expr: |
           (roleml_hub_site_online == 0 and roleml_hub_site_joined == 1)
           or (roleml_hub_sites{state="offline"} > 0 unless ignoring (site, state) roleml_hub_site_online)
+          or on (job, instance) roleml:held_alerts{alertname="RoleMLSiteOffline"}
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ with $labels.site }}The site {{ . }} is offline.{{ else }}Offline sites: {{ $value }}.{{ end }}"
+          # A held alert has the label `alertname`, and no count.
+          summary: >-
+            {{ if $labels.site }}The site {{ $labels.site }} is offline.
+            {{- else if $labels.alertname }}Some sites are offline.
+            {{- else }}Offline sites: {{ $value }}.{{ end }}
           description: "'roleml devices --attention' lists the sites with problems."
 
       # If your rounds can take an hour, raise the offset. A run that logs no rounds or steps counts as stalled.
       - alert: RoleMLRunStalled
         expr: |
           roleml_hub_run_hanging == 1
-          or roleml_hub_run_rounds_done == roleml_hub_run_rounds_done offset 1h
+          or roleml_hub_run_rounds_done == last_over_time(roleml_hub_run_rounds_done[1d] offset 1h)
+          or on (job, instance) roleml:held_alerts{alertname="RoleMLRunStalled"}
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -46,18 +80,25 @@ groups:
       # The alert ends after an hour, or when the alert for the next failure replaces it. A hub up to 1.3.0 does not tell
       # when a run ended, so the run's time in the queue is taken off that hour.
       - alert: RoleMLRunFailed
-        expr: time() - roleml_hub_last_failure_timestamp_seconds < 3600
+        expr: |
+          time() - roleml_hub_last_failure_timestamp_seconds < 3600
+          or on (job, instance) roleml:held_alerts{alertname="RoleMLRunFailed"}
         labels: {severity: warning}
         annotations:
           summary: Run {{ $labels.run }} of {{ $labels.owner }} has failed or was refused.
           description: "'roleml watch {{ $labels.run }}' shows the reason."
 
-      # These are the limits of `roleml status --strict`. A new authority takes longer, since each site needs it.
+      # These are the limits of `roleml status --strict`. A new authority takes longer, since each site needs it. The exporter
+      # reads certificates even while the hub is offline, so these alerts are held only if it does not.
       - alert: RoleMLCertificateExpiring
         expr: |
           roleml_certificate_remaining_seconds < 14 * 86400
           or roleml_certificate_remaining_seconds{holder=~"authority .*"} < 90 * 86400
+          or (
+            roleml:held_alerts{alertname="RoleMLCertificateExpiring"}
+            unless on (job, instance, holder) roleml_certificate_remaining_seconds
+          )
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.holder }} expires soon.
+          summary: The certificate of {{ $labels.holder }} expires soon, or has expired.
           description: "'roleml status' says how to renew it."

@@ -88,6 +88,8 @@ def test_beyond_a_thousand_sites_there_are_only_counts(invited, with_series):
     found = exported(Overview("alice", devices=sites, invited=invited))
     assert len({dict(labels).get("site") for _, labels in found} - {None}) == with_series
     assert value(found, "roleml_hub_sites_online") == 993
+    offline = [labels for _, labels in found if ("code", "site-offline") in labels]
+    assert len(offline) == (7 if with_series else 1)
     assert value(found, "roleml_hub_sites_needing_attention") == 7 + len(invited)
 
 
@@ -223,6 +225,18 @@ def test_an_offline_hub_is_reported_once_and_found_again(place, caplog):
     assert caplog.text.count("no metrics of the hub: the hub is offline") == 1
     place.start_hub()
     assert value(collected(collector), "roleml_hub_online") == 1
+
+
+def test_a_certificate_that_can_no_longer_be_read_keeps_its_last_end():
+    now = time.time()
+    readings = iter([{"broker b:5671": now - 1}, {}, {"broker b:5671": now + 365 * 86400}])
+    collector = HubCollector(lambda: Overview("alice"), partial(next, readings), DEADLINE_S)
+    for has_expired in (True, True, False):
+        found = collected(collector)
+        assert (
+            value(found, "roleml_certificate_remaining_seconds", holder="broker b:5671") < 0
+        ) == has_expired
+        assert bool(by_label(found, "roleml_hub_problem", "code")) == has_expired
 
 
 def test_scrapes_end_while_the_broker_is_silent_and_share_one_question():

@@ -23,21 +23,62 @@ pytestmark = [pytest.mark.posix, pytest.mark.extra]
 RULES = ROOT / "examples/prometheus/alerts.yaml"
 RUN = 'run="7", owner="alice", name="heart"'
 DAY_S = 86400
+SILENT = "The hub does not answer."
 #: For each alert: series with a value for each minute, and the summaries of its alerts at some minutes.
 CASES = {
     "a hub that is away for long": (
         "RoleMLHubOffline",
         {"roleml_hub_online": "1 0 1 1 0 0 0 0 1"},
-        {2: [], 5: [], 6: ["The hub does not answer."], 8: []},
+        {2: [], 5: [], 6: [SILENT], 8: []},
     ),
     "an exporter that is gone": (
         "RoleMLHubOffline",
         {"roleml_hub_online": "1 1 stale"},
-        {3: [], 4: ["The hub does not answer."]},
+        {3: [], 4: [SILENT], 61: [SILENT], 62: [SILENT], 200: [SILENT]},
+    ),
+    "one dead exporter of two": (
+        "RoleMLHubOffline",
+        {
+            'roleml_hub_online{job="one"}': "1x300",
+            'up{job="one"}': "1x300",
+            'roleml_hub_online{job="two"}': "1 1 stale _x290 1",
+            'up{job="two"}': "1 1 0x290 1",
+            'up{job="not a hub"}': "0x300",
+        },
+        {3: [], 4: [SILENT], 292: [SILENT], 293: []},
+    ),
+    "an exporter that has never answered": (
+        "RoleMLHubOffline",
+        {'roleml_hub_online{job="roleml", instance="a"}': "1x9", 'up{job="roleml", instance="b"}': "0x9"},
+        {1: [], 2: [SILENT]},
+    ),
+    "an exporter that Prometheus no longer lists": (
+        "RoleMLHubOffline",
+        {'roleml_hub_online{job="one"}': "1x90", 'roleml_hub_online{job="two"}': "1 1 stale"},
+        {3: [], 4: [SILENT], 59: [SILENT], 62: []},
+    ),
+    "problems of each level, and a code of a later release": (
+        "RoleMLProblem",
+        {
+            'roleml_hub_problem{code="site-paused", site="north"}': "_ 2x7 stale",
+            'roleml_hub_problem{code="run-not-started", run="7"}': "_ 2x7 stale",
+            'roleml_hub_problem{code="later"}': "_ 2x7 stale",
+            'roleml_hub_problem{code="approval-pending", site="north", run="8"}': "1x9",
+            'roleml_hub_problem{code="site-paused", site="brief"}': "_ 2x3 stale",
+        },
+        {
+            5: [],
+            6: [
+                "The site north has the problem site-paused.",
+                "Run 7 has the problem run-not-started.",
+                "The study has the problem later.",
+            ],
+            9: [],
+        },
     ),
     "a hub that is paused for long": (
         "RoleMLHubPaused",
-        {"roleml_hub_paused": "0 1x7 0"},
+        {'roleml_hub_problem{code="hub-paused"}': "_ 2x7 stale"},
         {5: [], 6: ["The hub has paused its runs."], 9: []},
     ),
     "one site of three": (
@@ -61,6 +102,11 @@ CASES = {
             'roleml_hub_site_online{site="north", instance="small"}': "1x9",
         },
         {5: [], 6: ["Offline sites: 12."], 9: []},
+    ),
+    "a stalled run with a failed scrape an hour ago": (
+        "RoleMLRunStalled",
+        {f"roleml_hub_run_rounds_done{{{RUN}}}": "3x19 stale _x9 3x90"},
+        {minute: ["Run 7 of alice makes no progress."] for minute in range(65, 100)},
     ),
     "a run without a new round": (
         "RoleMLRunStalled",
@@ -88,12 +134,12 @@ CASES = {
     "the certificate of the broker": (
         "RoleMLCertificateExpiring",
         {'roleml_certificate_remaining_seconds{holder="broker b:5671"}': f"{15 * DAY_S} {13 * DAY_S}"},
-        {0: [], 1: ["The certificate of broker b:5671 expires soon."]},
+        {0: [], 1: ["The certificate of broker b:5671 expires soon, or has expired."]},
     ),
     "the certificate of an authority": (
         "RoleMLCertificateExpiring",
         {'roleml_certificate_remaining_seconds{holder="authority ca.pem"}': f"{91 * DAY_S} {89 * DAY_S}"},
-        {0: [], 1: ["The certificate of authority ca.pem expires soon."]},
+        {0: [], 1: ["The certificate of authority ca.pem expires soon, or has expired."]},
     ),
 }
 
@@ -112,9 +158,24 @@ def rules():
     return group["rules"]
 
 
+def check_queries(folder, series, checks, rule_file=RULES):
+    """Let promtool evaluate the rules. Each check has a query, a minute, and the labels of its results."""
+    queries = [
+        {
+            "expr": query,
+            "eval_time": f"{minute}m",
+            "exp_samples": [{"labels": each, "value": 1} for each in found],
+        }
+        for query, minute, found in checks
+    ]
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    test = {"interval": "1m", "input_series": inputs, "promql_expr_test": queries}
+    promtool("test", "rules", write(folder / "test.yaml", {"rule_files": [str(rule_file)], "tests": [test]}))
+
+
 def test_the_rules_are_valid_and_each_has_a_case():
     promtool("check", "rules", RULES)
-    assert {rule["alert"] for rule in rules()} == {alert for alert, _, _ in CASES.values()}
+    assert {rule["alert"] for rule in rules() if "alert" in rule} == {alert for alert, _, _ in CASES.values()}
 
 
 def test_the_rules_name_only_metrics_that_the_exporter_has():
@@ -125,21 +186,31 @@ def test_the_rules_name_only_metrics_that_the_exporter_has():
 @pytest.mark.parametrize("case", CASES)
 def test_an_alert_begins_and_ends_in_time(tmp_path, case):
     alert, series, summaries = CASES[case]
-    (rule,) = [each for each in rules() if each["alert"] == alert]
+    changed = rules()
+    (rule,) = [each for each in changed if each.get("alert") == alert]
     # promtool compares all labels of an alert. A label with its summary lets a query check only that.
     rule["labels"] |= {"summary": rule["annotations"]["summary"]}
-    file = write(tmp_path / "rules.yaml", {"groups": [{"name": "test", "rules": [rule]}]})
+    file = write(tmp_path / "rules.yaml", {"groups": [{"name": "test", "rules": changed}]})
+    query = f'sum by (summary) (ALERTS{{alertname="{alert}", alertstate="firing"}})'
     checks = [
-        {
-            "expr": 'sum by (summary) (ALERTS{alertstate="firing"})',
-            "eval_time": f"{minute}m",
-            "exp_samples": [{"labels": f'{{summary="{text}"}}', "value": 1} for text in texts],
-        }
-        for minute, texts in summaries.items()
+        (query, minute, [f'{{summary="{text}"}}' for text in texts]) for minute, texts in summaries.items()
     ]
-    inputs = [{"series": name, "values": values} for name, values in series.items()]
-    test = {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
-    promtool("test", "rules", write(tmp_path / "test.yaml", {"rule_files": [str(file)], "tests": [test]}))
+    check_queries(tmp_path, series, checks, file)
+
+
+def test_the_held_alert_of_a_large_fleet_names_no_wrong_count(tmp_path):
+    series = {'roleml_hub_sites{state="offline"}': "12x7 stale", "roleml_hub_online": "1x7 0"}
+    (rule,) = [each for each in rules() if each.get("alert") == "RoleMLSiteOffline"]
+    alert = {
+        "exp_labels": {"state": "offline", **rule["labels"]},
+        "exp_annotations": {**rule["annotations"], "summary": "Some sites are offline."},
+    }
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "alert_rule_test": [{"eval_time": "8m", "alertname": rule["alert"], "exp_alerts": [alert]}],
+    }
+    promtool("test", "rules", write(tmp_path / "test.yaml", {"rule_files": [str(RULES)], "tests": [test]}))
 
 
 class Prometheus:
@@ -148,7 +219,7 @@ class Prometheus:
     def __init__(self, world, metrics_url):
         folder = world.folder / "prometheus"
         folder.mkdir()
-        hasty = [rule | {"for": "1s"} for rule in rules()]
+        hasty = [rule | {"for": "1s"} if "alert" in rule else rule for rule in rules()]
         write(folder / "alerts.yaml", {"groups": [{"name": "test", "rules": hasty}]})
         target = urllib.parse.urlsplit(metrics_url).netloc
         config = {
@@ -218,8 +289,16 @@ def test_prometheus_follows_a_run_and_alerts_while_a_site_or_the_hub_is_dead(
         world.until(lambda: prometheus.query('roleml_hub_runs{state="finished"} == 1'))
         assert not prometheus.query(run)
 
+        with (tmp_path / "south.yaml").open("a") as rules_of_south:
+            rules_of_south.write("min_count: 5\nmin_count: 10\n")
+        world.until(lambda: prometheus.firing() == [("RoleMLProblem", "south")])
+        assert world.command(ADMIN, "status", "--strict").end() == 1
+
         world.end("hub")
-        world.until(lambda: prometheus.firing() == [("RoleMLHubOffline", None)])
+        world.until(
+            lambda: set(prometheus.firing()) == {("RoleMLHubOffline", None), ("RoleMLProblem", "south")}
+        )
+        world.configure("south")
         world.start_all("hub")
         world.until(lambda: prometheus.query("roleml_hub_sites_online == 2") and not prometheus.firing())
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from concurrent.futures import Future, wait
 from typing import Any, Generic, TypeVar
 
@@ -15,7 +16,7 @@ from prometheus_client.registry import Collector
 from roleml.cli.prometheus.collector import certificate_family
 from roleml.cli.status.invitation import site_overview
 from roleml.hub.at_user.client import HubClient
-from roleml.hub.common.attention import needs_attention
+from roleml.hub.common.health import FAILED_STATES, Problem, end_time, hub_problems
 from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView
 from roleml.shared.errors import RoleMLError
 from roleml.shared.overlapping import in_background
@@ -30,8 +31,7 @@ T = TypeVar("T")
 MOST_SITES_WITH_SERIES = 1000
 _ONLINE = ("free", "busy", "paused")
 _SITE_STATES = (*_ONLINE, "offline", "invited")
-_FAILED = ("failed", "refused")
-_RUN_STATES = (*OPEN, "finished", "stopped", *_FAILED)
+_RUN_STATES = (*OPEN, "finished", "stopped", *FAILED_STATES)
 _RUN_LABELS = ["run", "owner", "name"]
 
 
@@ -70,7 +70,8 @@ class _SharedCall(Generic[T]):
 class HubCollector(Collector):
     """A collector that asks a hub at each scrape, and answers within `timeout_s` even if the hub does not.
 
-    `certificates` returns the end of each certificate in seconds since 1970, by holder.
+    `certificates` returns the end of each certificate in seconds since 1970, by holder. A certificate that
+    can no longer be read keeps its last known end, so that its alert holds.
     """
 
     def __init__(
@@ -83,6 +84,7 @@ class HubCollector(Collector):
         self._certificates = _SharedCall(certificates)
         self._timeout_s = timeout_s
         self._failure = ""
+        self._certificate_ends: dict[str, float] = {}
 
     def describe(self) -> Iterator[Metric]:
         """Return no metrics in advance, so that the exporter can start before the hub."""
@@ -94,11 +96,12 @@ class HubCollector(Collector):
         calls: list[Future[Any]] = [answer, certificates]
         wait(calls, self._timeout_s)
         overview = self._overview_in(answer)
+        if certificates.done():
+            self._certificate_ends = {**self._certificate_ends, **certificates.result()}
         yield GaugeMetricFamily("roleml_hub_online", "1 if the hub has answered.", overview is not None)
         if overview is not None:
-            yield from hub_families(overview)
-        if certificates.done():
-            yield certificate_family(certificates.result())
+            yield from hub_families(overview, self._certificate_ends)
+        yield certificate_family(self._certificate_ends)
 
     def _overview_in(self, answer: Future[Overview]) -> Overview | None:
         """Return the hub's answer, or None. A cause is logged once, not at each scrape."""
@@ -117,18 +120,39 @@ class HubCollector(Collector):
         return None
 
 
-def hub_families(overview: Overview) -> Iterator[Metric]:
+def hub_families(overview: Overview, certificates: Mapping[str, float]) -> Iterator[Metric]:
     """Yield the metrics of a hub's sites and runs. Their number does not grow with the runs that end."""
     yield GaugeMetricFamily(
         "roleml_hub_paused", "1 if the hub runs no servers, as with a full disk.", bool(overview.paused)
     )
     sites = overview.all_devices
-    yield from _site_counts(sites)
-    if len(sites) <= MOST_SITES_WITH_SERIES:
-        yield from _site_series(sites)
+    names_sites = len(sites) <= MOST_SITES_WITH_SERIES
+    problems = hub_problems(overview, certificates, time.time())
+    needing_attention = {problem.site for problem in problems if problem.code.needs_attention}
+    yield _problem_series(problems, names_sites=names_sites)
+    yield from _site_counts(sites, needing_attention)
+    if names_sites:
+        yield from _site_series(sites, needing_attention)
     yield from _run_counts(overview.runs)
     yield from _open_run_series([run for run in overview.runs if run.state in OPEN])
     yield _last_failure(overview.runs)
+
+
+def _problem_series(problems: Sequence[Problem], *, names_sites: bool) -> Metric:
+    """Return a series for each problem. Problems with the same labels share one."""
+    family = GaugeMetricFamily(
+        "roleml_hub_problem",
+        "A current problem of the hub, a site or a run: 2 if it should raise an alert, and otherwise 1.",
+    )
+    series = dict.fromkeys((each.code, each.site if names_sites else "", each.run) for each in problems)
+    for code, site, run in series:
+        labels = {"code": code.label}
+        if site:
+            labels["site"] = site
+        if run is not None:
+            labels["run"] = str(run)
+        family.add_sample(family.name, labels, 2 if code.alerts else 1)
+    return family
 
 
 def _count_by_state(name: str, description: str, states: Sequence[str], numbers: Counter[str]) -> Metric:
@@ -139,7 +163,7 @@ def _count_by_state(name: str, description: str, states: Sequence[str], numbers:
     return family
 
 
-def _site_counts(sites: Sequence[DeviceView]) -> Iterator[Metric]:
+def _site_counts(sites: Sequence[DeviceView], needing_attention: Set[str]) -> Iterator[Metric]:
     numbers = Counter(site.state for site in sites)
     yield _count_by_state(
         "roleml_hub_sites", "Sites in each state. An invited site has never joined.", _SITE_STATES, numbers
@@ -152,11 +176,11 @@ def _site_counts(sites: Sequence[DeviceView]) -> Iterator[Metric]:
     yield GaugeMetricFamily(
         "roleml_hub_sites_needing_attention",
         "Sites with a problem, which 'roleml devices --attention' names.",
-        sum(map(needs_attention, sites)),
+        len(needing_attention),
     )
 
 
-def _site_series(sites: Sequence[DeviceView]) -> Iterator[Metric]:
+def _site_series(sites: Sequence[DeviceView], needing_attention: Set[str]) -> Iterator[Metric]:
     online = GaugeMetricFamily("roleml_hub_site_online", "1 if the site is online.", labels=["site"])
     joined = GaugeMetricFamily("roleml_hub_site_joined", "1 if the site has ever joined.", labels=["site"])
     attention = GaugeMetricFamily(
@@ -165,7 +189,7 @@ def _site_series(sites: Sequence[DeviceView]) -> Iterator[Metric]:
     for site in sites:
         online.add_metric([site.name], site.state in _ONLINE)
         joined.add_metric([site.name], site.state != "invited")
-        attention.add_metric([site.name], needs_attention(site))
+        attention.add_metric([site.name], site.name in needing_attention)
     yield from (online, joined, attention)
 
 
@@ -215,15 +239,10 @@ def _last_failure(runs: Sequence[RunView]) -> Metric:
         "End of the last run that has failed or was refused, in seconds since 1970.",
         labels=_RUN_LABELS,
     )
-    last = max((run for run in runs if run.state in _FAILED), key=_end_time, default=None)
+    last = max((run for run in runs if run.state in FAILED_STATES), key=end_time, default=None)
     if last is not None:
-        family.add_metric(_labels_of(last), _end_time(last))
+        family.add_metric(_labels_of(last), end_time(last))
     return family
-
-
-def _end_time(run: RunView) -> float:
-    """Return the time of a run's end. For a hub up to 1.3.0, it is early by the run's time in the queue."""
-    return run.ended or (run.submitted or 0.0) + run.seconds
 
 
 def _labels_of(run: RunView) -> list[str]:

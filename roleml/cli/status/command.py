@@ -5,18 +5,14 @@ from __future__ import annotations
 import argparse
 import shutil
 import time
+from collections.abc import Mapping
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, positive
 from roleml.cli.hub.user import connected, say
 from roleml.cli.launch import add_expected, add_surveying
-from roleml.cli.status.invitation import (
-    chosen_invitation,
-    overview_for,
-    url_or_invitation,
-    warn_about_certificates,
-)
+from roleml.cli.status.invitation import certificates_of, chosen_invitation, overview_for, url_or_invitation
 from roleml.cli.surveying import expected_actors, surveying, surveyor_of
 from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
@@ -115,22 +111,26 @@ def run_status(arguments: argparse.Namespace) -> int:
             print("", *status_lines(overview), sep="\n")
     if not arguments.strict:
         return 0
-    return _report_causes([*_survey_causes(survey), *(_hub_causes(overview) if overview else ())])
+    hub_causes = _hub_causes(overview, certificates={}) if overview else []  # the survey has those
+    return _report_causes([*_survey_causes(survey), *hub_causes])
 
 
 def _print_hub(overview: Overview, arguments: argparse.Namespace, broker: str | None) -> int:
     """Print only a hub's sites and runs, and return the exit code. `broker` is a URL or an invitation."""
     from roleml.hub.common.messages import HUB
     from roleml.hub.common.status_text import status_lines
+    from roleml.monitoring.problems import certificate_warnings
 
     if arguments.json:
         print(strict_json({HUB: asdict(overview)}, indent=2))
     else:
         print("\n".join(status_lines(overview)))
-    expires_soon = warn_about_certificates(broker, arguments.name)
+    certificates = certificates_of(broker, arguments.name)
+    for warning in certificate_warnings(certificates):
+        say(f"warning: {warning}")
     if not arguments.strict:
         return 0
-    return _report_causes([*_hub_causes(overview), *(["a certificate expires soon"] if expires_soon else [])])
+    return _report_causes(_hub_causes(overview, certificates))
 
 
 def _overview(arguments: argparse.Namespace) -> Overview | None:
@@ -164,25 +164,27 @@ def _survey_causes(survey: Survey) -> list[str]:
     return causes + [problem.text for problem in problems(survey)]
 
 
-def _hub_causes(overview: Overview) -> list[str]:
-    """Return a text for each run that hangs, for offline sites, and for each fault that pauses a machine."""
-    from roleml.hub.common.messages import HUB, OUTSIDE_HOURS
+def _hub_causes(overview: Overview, certificates: Mapping[str, float]) -> list[str]:
+    """Return the problems of a hub that fail `--strict`. Machines with the same problem share a text."""
+    from roleml.hub.common.health import Code, hub_problems
+    from roleml.hub.common.messages import HUB
     from roleml.hub.common.status_text import MOST_CAUSES, abbreviate_names
 
-    hanging = [run for run in overview.runs if run.hanging]
-    causes = [f"run {run.number} seems to hang on {abbreviate_names(run.hanging)}" for run in hanging]
-    offline = [each.name for each in overview.devices if each.state == "offline"]
+    causes = []
+    offline = []
+    paused: dict[str, list[str]] = {}
+    for problem in hub_problems(overview, certificates, time.time()):
+        if not problem.code.fails_strict:
+            continue
+        if problem.code is Code.SITE_OFFLINE:
+            offline.append(problem.site)
+        elif problem.code in (Code.HUB_PAUSED, Code.SITE_PAUSED):
+            paused.setdefault(problem.text.removeprefix("paused: "), []).append(problem.site or HUB)
+        else:
+            causes.append(problem.text)
     if offline:
         causes.append(f"sites that are offline: {abbreviate_names(offline)}")
-    paused = {overview.paused: [HUB]}
-    for device in overview.devices:
-        if device.state == "paused":
-            paused.setdefault(device.detail, []).append(device.name)
-    faults = [
-        f"a fault has paused {abbreviate_names(names)}: {reason}"
-        for reason, names in paused.items()
-        if reason and not reason.startswith(OUTSIDE_HOURS)
-    ]
+    faults = [f"a fault has paused {abbreviate_names(names)}: {reason}" for reason, names in paused.items()]
     if faults[MOST_CAUSES:]:
         faults[MOST_CAUSES:] = ["other faults have paused further sites; 'roleml devices' lists them"]
     return causes + faults

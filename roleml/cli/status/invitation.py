@@ -68,18 +68,14 @@ def site_overview(client: HubClient, refusal: CommandError) -> Overview:
     return Overview(site, devices=devices, invited=[] if devices else [site])
 
 
-def warn_about_certificates(broker: str | None, name: str | None) -> bool:
-    """Warn of each certificate of an invitation or URL that expires soon. Return True if any does."""
+def certificates_of(broker: str | None, name: str | None) -> dict[str, float]:
+    """Return the `certificate_ends` for an invitation or a URL."""
     from roleml.hub.common.login import user_login
     from roleml.messaging.rabbitmq.admin.tls import certificate_ends
     from roleml.messaging.rabbitmq.url import BrokerURL
-    from roleml.monitoring.problems import certificate_warnings
 
     name, url = user_login(broker, name)
-    warnings = certificate_warnings(certificate_ends(BrokerURL.parse(url, name)))
-    for warning in warnings:
-        say(f"warning: {warning}")
-    return bool(warnings)
+    return certificate_ends(BrokerURL.parse(url, name))
 
 
 def _is_invitation(text: str) -> bool:

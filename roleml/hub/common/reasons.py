@@ -34,6 +34,11 @@ _REWORDINGS = {
 _NOT_STARTED = re.compile(r"it has not started within (?P<time>[^,]+)(, since (?P<cause>.+))?", re.DOTALL)
 
 
+def has_missed_start(reason: str) -> bool:
+    """Return True if `start_within_s` has stopped the run with this reason."""
+    return _NOT_STARTED.fullmatch(reason) is not None
+
+
 def display_reason(text: str) -> str:
     """Return a stored or received reason as a reader sees it. Only its beginning changes."""
     if late := _NOT_STARTED.fullmatch(text):

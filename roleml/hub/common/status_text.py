@@ -152,6 +152,11 @@ def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
     return lines + transfer_lines(run.transfers)
 
 
+def preliminary_purpose(run: RunView) -> list[str]:
+    """Return a line with the purpose of a run that only prepares a training run, or no line."""
+    return [text for end, text in _PRELIMINARY.items() if run.name.endswith(end) and not run.metrics]
+
+
 def run_table(runs: Sequence[RunView]) -> list[str]:
     """Return a row for each run, with its remarks below it."""
     if not runs:
@@ -160,7 +165,7 @@ def run_table(runs: Sequence[RunView]) -> list[str]:
     head, *rest = align_columns(["ID SUBMITTER NAME STATE PROGRESS METRIC SITES DURATION".split(), *rows])
     lines = [head]
     for run, row in zip(runs, rest, strict=True):
-        purpose = [text for end, text in _PRELIMINARY.items() if run.name.endswith(end) and not run.metrics]
+        purpose = preliminary_purpose(run)
         lines += [row, *(printable(f"    {text}") for text in (*purpose, *explain_state(run)))]
     return lines
 

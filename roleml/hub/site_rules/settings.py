@@ -166,7 +166,10 @@ class Settings:
         ),
     ] = field(default=None, kw_only=True)
     log_format: Annotated[
-        str, Field(_LOG_FORMAT, "the format of its log; 'json' writes one object per line")
+        str,
+        Field(
+            _LOG_FORMAT, "the format of its log, which can quote its data; 'json' writes one object per line"
+        ),
     ] = field(default="text", kw_only=True)
 
     def is_free(self, moment: datetime.datetime) -> bool:

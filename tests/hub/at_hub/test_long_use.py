@@ -71,7 +71,7 @@ def test_the_list_has_the_open_and_the_recent_runs(place, monkeypatch, capsys):
 def test_a_strict_status_fails_for_each_pause_but_the_hours(place, monkeypatch, capsys, machine):
     monkeypatch.setattr("roleml.cli.status.command.chosen_invitation", lambda _: "alice.invitation")
     monkeypatch.setattr("roleml.cli.status.command.overview_for", lambda *_: place.alice.overview())
-    monkeypatch.setattr("roleml.cli.status.command.warn_about_certificates", lambda *_: False)
+    monkeypatch.setattr("roleml.cli.status.command.certificates_of", lambda *_: {})
     for reason, code in ((FULL, 1), (LOCKED_OUT, 1), ("it works sat-sun", 0), ("", 0)):
         place.check_in(place.hub.roles["machine"] if machine == HUB else place.north, paused=reason)
         assert main(["status", "--strict"]) == code

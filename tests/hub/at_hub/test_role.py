@@ -375,7 +375,7 @@ def test_status_shows_what_the_holder_of_an_invitation_may_see(
     monkeypatch.setattr(
         "roleml.hub.at_user.client.connect", lambda file, _: nullcontext(getattr(place, Path(file).stem))
     )
-    monkeypatch.setattr("roleml.cli.status.command.warn_about_certificates", lambda *_: False)
+    monkeypatch.setattr("roleml.cli.status.command.certificates_of", lambda *_: {})
     place.alice.submit(submission())
     place.check_in(place.north)
     place.check_in(place.dave)
