@@ -56,7 +56,8 @@ def run(arguments: argparse.Namespace) -> int:
         if arguments.json:
             if not found:
                 raise CommandError("--json needs datasets with the constructor data, table or images")
-            print(strict_json(Schema.merged(data.schema.to_dict() for data in found).to_dict(), indent=1))
+            schema = Schema.merged(data.schema.to_dict() for data in found)
+            print(strict_json(schema.to_dict(), indent=1, whole=True))
             return 0
     except (OSError, ValueError, TypeError, ImportError) as error:
         if is_disk_full(error):

@@ -247,7 +247,7 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
                 write_report(front_end.shown_folder)
             return code
         if arguments.json:
-            text = strict_json(json.loads(outcome.to_json()))
+            text = strict_json(json.loads(outcome.to_json()), whole=True)
         elif experiment.short is None:
             text = summaries.summary(outcome)
         else:

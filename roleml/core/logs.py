@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import os
 import re
@@ -18,7 +17,7 @@ from weakref import WeakSet
 
 from roleml.core.context import Context, Relationships, ambient_context
 from roleml.shared.files_in_use import is_in_use
-from roleml.shared.printable import encodable, printable
+from roleml.shared.printable import encodable, printable, strict_json
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.systemd_journal import with_priority
 from roleml.shared.tracebacks import with_frames
@@ -110,7 +109,7 @@ class _JSONFormatter(logging.Formatter):
             line["error"] = self.formatException(record.exc_info)
         elif frames := frames_of(record):
             line["error"] = frames.lstrip("\n")
-        return json.dumps(line, default=str)
+        return strict_json(line, whole=True)
 
 
 def level_of_line(line: str) -> int | None:

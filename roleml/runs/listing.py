@@ -14,7 +14,7 @@ from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places
 from roleml.runs.reading.scores import HIDDEN, is_hidden
 from roleml.runs.run import Run
-from roleml.shared.printable import printable
+from roleml.shared.printable import LONGEST_NAME, LONGEST_TITLE, printable, shortened
 from roleml.shared.usage import CommandError
 
 MOST_SETTINGS = 6
@@ -32,7 +32,7 @@ def table(runs: Sequence[Run]) -> str:
     if any(run.is_virtual for run in runs):
         for row, cell in zip(rows, times, strict=True):
             row.insert(-2, cell)
-    reasons = [printable(f"{run.id}: {run.reason.splitlines()[0]}") for run in runs if run.reason]
+    reasons = [printable(f"{run.id}: {shortened(run.reason.splitlines()[0])}") for run in runs if run.reason]
     lines = align_columns([[printable(cell) for cell in row] for row in rows])
     if reasons:
         return "\n".join([lines, "", *reasons])
@@ -53,9 +53,10 @@ def _progress_cells(run: Run) -> tuple[str, str, str]:
     if metric is not None:
         value = Group({}, [recorded]).best(metric, recorded.mode_of(metric))
         if value is not None:
-            best = f"{metric} {value.mean:.4g}"
+            title = shortened(metric, LONGEST_TITLE)
+            best = f"{title} {value.mean:.4g}"
             if is_hidden(metric, value.mean, recorded.caveats):
-                best = f"{metric} {HIDDEN}"
+                best = f"{title} {HIDDEN}"
     if recorded.gaps:
         best += " (the record has gaps)"
     return f"{max(steps, default=0):.0f}", best, recorded.simulated
@@ -86,7 +87,7 @@ def _difference_column(runs: Sequence[Run]) -> list[str]:
         words = []
         for name, values in columns.items():
             if values[position] not in (most_common.get(name), "default"):
-                words.append(f"{setting_title(name)}={values[position]}")
+                words.append(shortened(f"{setting_title(name)}={values[position]}", LONGEST_NAME))
         if len(words) > MOST_SETTINGS:
             words[MOST_SETTINGS:] = [f"and {len(words) - MOST_SETTINGS} more"]
         texts[run_index] = " ".join(words)

@@ -7,11 +7,17 @@ import json
 import math
 import os
 import re
+import zlib
 from collections.abc import Iterable, Sequence
 from numbers import Number
-from typing import IO, Any
+from typing import IO
 from unicodedata import category
 
+#: The most characters of a name for programs, of a name for people, and of a text such as an error.
+LONGEST_NAME, LONGEST_TITLE, LONGEST_TEXT = 500, 100, 10_000
+#: Each string in a role's result fits.
+_LONGEST_JSON_STRING = 64 << 10
+_WIDEST_COLUMN = 200
 #: The word "password" stays, since messages have it in their examples.
 _LOGIN = re.compile(r"(://[^\s:/]*):(?!password@)\S*@", re.IGNORECASE)
 _NUMBER = re.compile(r"-(\d+\.?\d*|\.\d+)(e[+-]?\d+)?")
@@ -58,28 +64,43 @@ def without_surrogates(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
-def strict_json(value: object, *, indent: int | None = None) -> str:
+def shortened(text: str, most: int = LONGEST_TEXT) -> str:
+    """Return at most `most` characters. A checksum replaces the middle, so different texts still differ."""
+    if len(text) <= most:
+        return text
+    gap = f"[...{zlib.crc32(text.encode(errors='surrogatepass')):08x}...]"
+    half = (most - len(gap)) // 2
+    return text[:half] + gap + text[-half:]
+
+
+def column_width(cells: Iterable[str]) -> int:
+    """Return the width of a table's column. A very long cell sticks out, instead of widening all rows."""
+    return max((len(cell) for cell in cells if len(cell) <= _WIDEST_COLUMN), default=0)
+
+
+def strict_json(value: object, *, indent: int | None = None, whole: bool = False) -> str:
     """Return JSON that any parser accepts: NaN and infinity become null, and lone surrogates are escaped.
 
     Values and keys without a JSON type become strings. A path keeps its surrogates, so that it still opens.
+    Huge keys and strings are shortened, unless `whole` is set.
     """
-    return json.dumps(_json_value(value), indent=indent)
 
+    def scalar(item: object, most: int) -> object:
+        if item is None or isinstance(item, int | float):
+            return item
+        text = without_surrogates(item if isinstance(item, str) else str(item))
+        return text if whole else shortened(text, most)
 
-def _json_value(value: object) -> Any:
-    if isinstance(value, dict):
-        return {_json_key(key): _json_value(item) for key, item in value.items()}
-    if isinstance(value, list | tuple):
-        return [_json_value(item) for item in value]
-    if isinstance(value, float) and not math.isfinite(value):
-        return None
-    return str(value) if isinstance(value, os.PathLike) else _json_key(value)
+    def convert(item: object) -> object:
+        if isinstance(item, dict):
+            return {scalar(key, LONGEST_NAME): convert(each) for key, each in item.items()}
+        if isinstance(item, list | tuple):
+            return [convert(each) for each in item]
+        if isinstance(item, float) and not math.isfinite(item):
+            return None
+        return str(item) if isinstance(item, os.PathLike) else scalar(item, _LONGEST_JSON_STRING)
 
-
-def _json_key(value: object) -> object:
-    if value is None or isinstance(value, int | float):
-        return value
-    return without_surrogates(value if isinstance(value, str) else str(value))
+    return json.dumps(convert(value), indent=indent)
 
 
 def as_cell(text: str) -> str:

@@ -5,18 +5,19 @@ from __future__ import annotations
 import signal
 import socket
 import urllib.request
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 from unittest.mock import create_autospec
 
 import pytest
-from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client import CollectorRegistry, Metric, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
 
 import roleml.essentials as rml
 from roleml.cli.main import main
-from roleml.cli.prometheus.collector import ApplicationCollector, families
+from roleml.cli.prometheus.collector import ApplicationCollector, CleaningCollector, families
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.monitoring.survey import Backlog, Sight, Survey, Surveyor
 from tests.actors import Actors, Probe
@@ -38,14 +39,20 @@ def value(found: Samples, name: str, /, **labels: str) -> float:
     return found[name, frozenset(labels.items())]
 
 
-def exposed(survey: Survey) -> Samples:
-    class Idempotency(Collector):
+def scrape(metrics: Iterable[Metric]) -> str:
+    """Return the text that the command would serve for these metrics."""
+
+    class Given(Collector):
         def collect(self) -> Any:
-            return families(survey)
+            return metrics
 
     registry = CollectorRegistry()
-    registry.register(Idempotency())
-    return samples(generate_latest(registry).decode())
+    registry.register(CleaningCollector(Given()))
+    return generate_latest(registry).decode()
+
+
+def exposed(survey: Survey) -> Samples:
+    return samples(scrape(families(survey)))
 
 
 class Server(rml.Role):
@@ -172,6 +179,29 @@ def test_it_serves_metrics_until_it_is_stopped(broker_url: str, tmp_path: Path) 
             assert "Traceback" not in program.text
     finally:
         actors.stop()
+
+
+def test_an_earlier_actors_reason_that_is_not_utf_8_does_not_fail_the_scrape(
+    broker_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait = {"role": "server", "channel": "", "reason": "caf\udce9.csv", "for_s": 9.0, "lacks_quorum": False}
+    monkeypatch.setattr("roleml.core.actor.reports.describe_waits", lambda *_: [wait])
+    actors = Actors()
+    actors.broker = broker_url
+    (tmp_path / "all.yaml").write_text("profiles: [{name: lab, roles: {}}]\n")
+    nowhere = ["--management", "http://guest:guest@127.0.0.1:1"]
+    try:
+        actors.start("lab", {"server": Server()})
+        arguments = ["prometheus", "all.yaml", "--port", "0", "--broker", broker_url, *nowhere]
+        with (
+            Program(tmp_path, "roleml", *arguments) as program,
+            urllib.request.urlopen(program.line_with("http://"), timeout=200) as response,
+        ):
+            found = samples(response.read().decode())
+    finally:
+        actors.stop()
+    assert value(found, "roleml_actor_online", actor="lab") == 1
+    assert value(found, "roleml_wait_seconds", actor="lab", role="server", reason=r"caf\udce9.csv") == 9
 
 
 def test_a_port_in_use_is_refused(

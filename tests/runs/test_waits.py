@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import numpy as np
 import pytest
 
 import roleml.essentials as rml
 from roleml.cli.status.table import remarks
+from roleml.core.actor.activity import begin_progress, progress_of, record_progress
 from roleml.core.actor.actor import mailbox_of
 from roleml.core.context import Context
 from roleml.hub.common.messages import HUB, Assignment
@@ -180,6 +183,34 @@ def test_a_function_gives_the_current_reason_and_cannot_break_the_report(wait: W
     actor, _ = wait(lambda: texts.pop(0))
     assert [reasons(actor) for _ in range(4)] == [["1 vote"], ["2 votes"], [], ["x" * 500]]
     assert reasons(actor) == ["the function for its reason raised IndexError: pop from empty list"]
+
+
+class UnspeakableError(Exception):
+    def __str__(self) -> str:
+        raise self
+
+
+def raise_unspeakable() -> str:
+    raise UnspeakableError
+
+
+@pytest.mark.parametrize(
+    ("reason", "shown"),
+    [
+        ("caf\udce9.csv", [r"caf\udce9.csv"]),
+        (lambda: np.arange(3), ["[0 1 2]"]),
+        (lambda: np.str_("votes"), ["votes"]),
+        (lambda: b"caf\xe9", [r"b'caf\xe9'"]),
+        (lambda: None, []),
+        (lambda: np.False_, []),
+        (UnspeakableError, ["the function for its reason raised UnspeakableError"]),
+        (raise_unspeakable, ["the function for its reason raised UnspeakableError"]),
+        (lambda: sys.exit(3), ["the function for its reason raised SystemExit: 3"]),
+    ],
+)
+def test_any_reason_reaches_other_actors_as_a_string(wait: Wait, reason: Any, shown: list[str]) -> None:
+    report = survey_after(5, wait(reason)[0]).reports["judge"]
+    assert [each["reason"] for each in report.get("waits", ())] == shown
 
 
 def test_of_nested_waits_the_innermost_reason_counts(wait: Wait) -> None:
@@ -404,6 +435,19 @@ def test_scores_that_are_not_finite_numbers_are_left_out(actors: Actors) -> None
     fleet.begin().result(DEADLINE_S)
     progress = survey_after(0, fleet.server).reports["server"]["progress"]
     assert progress["coordinator"]["scores"] == {"accuracy": 1.0, "f1": 0.5}
+
+
+def test_a_report_has_only_floats_as_scores_and_shortens_only_huge_names() -> None:
+    role = Probe()
+    begin_progress(role, 0, 1)
+    others = {"vast": 10**400, "array": np.ones(2), "text": "1", "none": None}
+    record_progress(role, 1, {"a" * 80: np.float32(0.5), "caf\udce9": 1, "x" * 3_000_000: 2, **others})
+    progress = progress_of(role)
+    assert progress is not None
+    *names, huge = progress["scores"]
+    assert names == ["a" * 80, r"caf\udce9"]
+    assert len(huge) <= 500
+    assert json.dumps(list(progress["scores"].values())) == "[0.5, 1.0, 2.0]"
 
 
 @pytest.mark.parametrize("machine", [HUB, "north"])

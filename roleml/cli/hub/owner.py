@@ -229,7 +229,7 @@ def _print_trial(record: SiteRecord, id: str, *, as_json: bool) -> int:
 
     has_worked, output = try_run(record, id)
     if as_json:
-        print(strict_json({"has_worked": has_worked, "output": output}, indent=2))
+        print(strict_json({"has_worked": has_worked, "output": output}, indent=2, whole=True))
     else:
         print(printable(output, indent=""), flush=True)
     if not has_worked:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -15,6 +16,7 @@ from prometheus_client.core import (
     Metric,
 )
 from prometheus_client.registry import Collector
+from prometheus_client.samples import Sample
 
 from roleml.cli.observer import is_default_name
 from roleml.core.actor.handler_stats import BUCKETS_S
@@ -29,8 +31,53 @@ from roleml.monitoring.problems import (
     waits,
 )
 from roleml.monitoring.survey import Survey, Surveyor
+from roleml.shared.printable import LONGEST_NAME, printable, shortened
 
 logger = logging.getLogger("roleml.cli")
+
+#: Lone surrogates, which UTF-8 cannot encode, and control characters other than tabs and line breaks.
+_UNFIT_FOR_LABELS = re.compile(r"[\ud800-\udfff\x00-\x08\x0b-\x1f\x7f-\x9f]")
+
+
+class CleaningCollector(Collector):
+    """A wrapper that makes a collector's metrics valid, since one bad sample would fail the whole scrape.
+
+    Labels are escaped and shortened, and samples without a number are dropped. Of the series that then have
+    the same labels, gauges give their maximum, and counters and histograms their sum.
+    """
+
+    def __init__(self, collector: Collector) -> None:
+        self._collector = collector
+
+    def describe(self) -> Iterator[Metric]:
+        """Return no metrics in advance, so that the exporter can start before their source."""
+        return iter(())
+
+    def collect(self) -> Iterator[Metric]:
+        for family in self._collector.collect():
+            family.samples = _clean_samples(family)
+            yield family
+
+
+def _clean_samples(family: Metric) -> list[Sample]:
+    series: dict[tuple[str, ...], Sample] = {}
+    for sample in family.samples:
+        try:
+            value = float(sample.value)
+        except (TypeError, ValueError, OverflowError):
+            continue
+        labels = {name: _clean_label(text) for name, text in sample.labels.items()}
+        key = (sample.name, *labels.values())
+        if key in series:
+            earlier = series[key].value
+            value = max(earlier, value) if family.type == "gauge" else earlier + value
+        series[key] = sample._replace(labels=labels, value=value)
+    return list(series.values())
+
+
+def _clean_label(text: str) -> str:
+    escaped = _UNFIT_FOR_LABELS.sub(lambda found: printable(found[0]), text)
+    return shortened(escaped, LONGEST_NAME)
 
 
 class ApplicationCollector(Collector):

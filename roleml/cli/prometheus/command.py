@@ -139,8 +139,10 @@ def _collecting_from_hub(
 def _serve(source: _Source, arguments: argparse.Namespace) -> None:
     from prometheus_client import CollectorRegistry, start_http_server
 
+    from roleml.cli.prometheus.collector import CleaningCollector
+
     registry = CollectorRegistry()
-    registry.register(source.collector)
+    registry.register(CleaningCollector(source.collector))
     try:
         server, thread = start_http_server(arguments.port, arguments.address, registry)
     except OSError as error:

@@ -64,7 +64,7 @@ def run(arguments: argparse.Namespace) -> int:
         else:
             result = observer.call(target, arguments.channel, args, payloads)
     if arguments.json:
-        print(strict_json(result))
+        print(strict_json(result, whole=True))
     elif result is not None:
         print(printable(str(result), indent=""))
     return 0

@@ -64,7 +64,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _show(arrival: Arrival, *, as_json: bool) -> None:
     if as_json:
         line = {"time": time.time(), **arrival._asdict(), "args": dict(arrival.args)}
-        print(strict_json(line), flush=True)
+        print(strict_json(line, whole=True), flush=True)
         return
     args = ", ".join(f"{name}={_shown(value)}" for name, value in arrival.args.items())
     payloads = f" + {', '.join(arrival.payloads)}" if arrival.payloads else ""

@@ -12,7 +12,7 @@ from roleml.messaging.progress import transfer_to_show
 from roleml.monitoring.problems import notable_waits, problems
 from roleml.monitoring.stored_tasks import describe_unawaited
 from roleml.monitoring.survey import Backlog, Sight, Survey
-from roleml.shared.printable import printable
+from roleml.shared.printable import LONGEST_NAME, LONGEST_TITLE, printable, shortened
 from roleml.shared.units import ago, counted, size
 
 __all__ = ["ago", "lines", "remarks", "size", "table"]
@@ -49,7 +49,7 @@ def table(survey: Survey, before: Survey | None = None, width: int = 0) -> list[
     rows = [row for sight in survey.actors.values() for row in _rows(sight, survey, before)]
     if not rows:
         return []
-    columns = {name: [name, *(row[name] for row in rows)] for name in HEADINGS}
+    columns = {name: [name, *(shortened(row[name], LONGEST_NAME) for row in rows)] for name in HEADINGS}
     columns = {name: cells for name, cells in columns.items() if any(cells[1:]) or name in TEXTS}
     for name in LEAST:
         if width and _excess(columns, width) > 0:
@@ -83,7 +83,7 @@ def remarks(survey: Survey, width: int = 0) -> list[str]:
     told += [f"! {trouble}" for sight in sights for trouble in _troubles(sight, survey)]
     told += [f"  {delay}" for sight in sights for delay in _delays(sight, survey)]
     told += [f"  {describe_unawaited(target, number)}" for target, number in survey.unawaited.items()]
-    told = list(map(printable, told))
+    told = [printable(shortened(text)) for text in told]
     if not width:
         return told
     return [line for text in told for line in textwrap.wrap(text, width, subsequent_indent="    ")]
@@ -144,7 +144,9 @@ def _progress(sight: Sight) -> Iterator[str]:
         line = f"{sight.name}/{role} has completed {progress['rounds_done']} of {progress['rounds']} rounds"
         scores = progress["scores"]
         main = [name for name in scores if name.rpartition(".")[0] not in scores]  # no `loss.worst`
-        shown = ", ".join(f"{name} {scores[name]:.4g}" for name in main[:MOST_SCORES])
+        shown = ", ".join(
+            f"{shortened(name, LONGEST_TITLE)} {scores[name]:.4g}" for name in main[:MOST_SCORES]
+        )
         yield f"{line}: {shown}" if shown else line
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from numbers import Real
 from typing import Any
 
@@ -13,6 +14,7 @@ from roleml.core.actor.runnables import Runnables
 from roleml.core.context import Context
 from roleml.core.role.base import Role
 from roleml.shared.explained_waits import ExplainedWait, explained_waits
+from roleml.shared.printable import LONGEST_NAME, shortened, without_surrogates
 
 #: The maximum number of a role's scores in a report.
 MOST_SCORES = 50
@@ -44,11 +46,16 @@ def describe_waits(ctx: Context, stats: HandlerStats, runnables: Runnables) -> l
 
 
 def _reason_of(wait: ExplainedWait) -> str:
+    """Return a wait's reason as a short text. Its function may return or raise anything."""
     try:
         reason = wait.reason() if callable(wait.reason) else wait.reason
-    except Exception as error:  # noqa: BLE001  # a user's function must not keep its actor from reporting
-        reason = f"the function for its reason raised {type(error).__name__}: {error}"
-    return str(reason or "")[:MOST_CHARACTERS]
+        is_array = getattr(reason, "ndim", 0) > 0  # an array has no truth value
+        text = str(reason) if is_array or reason else ""
+    except (Exception, SystemExit) as error:  # noqa: BLE001  # it must not keep its actor from reporting
+        text = f"the function for its reason raised {type(error).__name__}"
+        with suppress(Exception):  # the error's `__str__` is the user's code too
+            text += f": {error}"
+    return without_surrogates(text)[:MOST_CHARACTERS]
 
 
 def begin_progress(role: Role, rounds_done: int, rounds: int) -> None:
@@ -62,16 +69,24 @@ def record_progress(role: Role, rounds_done: int, metrics: Mapping[str, Any]) ->
     if progress is None:
         return
     scores = dict(progress["scores"])
-    for name, value in metrics.items():
-        if isinstance(value, Real) and math.isfinite(value):
-            scores[str(name)] = float(value)
+    for metric, value in metrics.items():
+        name = shortened(without_surrogates(str(metric)), LONGEST_NAME)
+        if _is_finite_number(value):
+            scores[name] = float(value)
         else:
-            scores.pop(str(name), None)  # an earlier value would hide that the model has diverged
+            scores.pop(name, None)  # an earlier value would hide that the model has diverged
     vars(role)[_PROGRESS] = {
         **progress,
         "rounds_done": rounds_done,
         "scores": dict(list(scores.items())[:MOST_SCORES]),
     }
+
+
+def _is_finite_number(value: object) -> bool:
+    try:
+        return isinstance(value, Real) and math.isfinite(value)
+    except OverflowError:  # an int that no float can hold
+        return False
 
 
 def progress_of(role: Role) -> dict[str, Any] | None:

@@ -25,7 +25,7 @@ from roleml.hub.common.rule_text import describe_rule
 from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT, SiteAbsence, describe_absences
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.transfers import transfer_lines
-from roleml.shared.printable import printable
+from roleml.shared.printable import LONGEST_TITLE, column_width, printable, shortened
 from roleml.shared.units import counted, some_of
 
 MOST_NAMES = 8
@@ -56,7 +56,7 @@ def progress_cells(run: RunView) -> list[str]:
     if run.metrics:
         accuracies = [name for name in run.metrics if "accuracy" in name]
         name = (accuracies or list(run.metrics))[0]
-        metric = f"{name} {run.metrics[name]:.4g}"
+        metric = f"{shortened(name, LONGEST_TITLE)} {run.metrics[name]:.4g}"
     if not run.hosts:
         return [run.position, metric, "", ""]
     sites = f"{run.present} of {counted(len(run.hosts), 'site')}"
@@ -370,6 +370,6 @@ def _group_causes(run: RunView, causes: Mapping[str, str]) -> list[tuple[str, st
 
 def align_columns(rows: list[list[str]]) -> list[str]:
     """Format a table whose first row is its header, without the columns that are empty below it."""
-    columns = [column for column in zip(*rows, strict=True) if any(column[1:])]
-    widths = [max(map(len, column)) for column in columns]
+    columns = [list(map(shortened, column)) for column in zip(*rows, strict=True) if any(column[1:])]
+    widths = list(map(column_width, columns))
     return [printable("  ".join(map(str.ljust, row, widths)).rstrip()) for row in zip(*columns, strict=True)]

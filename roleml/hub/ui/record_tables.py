@@ -17,7 +17,7 @@ from roleml.hub.site_rules.run_files import personal_model_folder, scores_file
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
 from roleml.hub.site_rules.tracebacks import first_error_in
 from roleml.runs.config_reader import is_class
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, shortened
 from roleml.shared.units import size
 
 #: the work of the library's roles, for an owner who does not know their names
@@ -168,7 +168,7 @@ def site_table(record: SiteRecord, runs: Sequence[SiteRun], *, in_full: bool = F
         is_in_focus = run.is_open or (run is runs[-1] and not one_waits)
         if not (in_full or is_in_focus):
             details = [(label, text) for label, text in details if label in _OUTCOME]
-        lines += [row, *(printable(f"    {label:<12}{text}") for label, text in details)]
+        lines += [row, *(printable(f"    {label:<12}{shortened(text)}") for label, text in details)]
     return lines
 
 

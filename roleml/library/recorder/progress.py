@@ -32,7 +32,7 @@ from roleml.library.recorder.entries import (
 )
 from roleml.shared.collections.nested import value_at
 from roleml.shared.intervals import ENDS
-from roleml.shared.printable import encodable, printable
+from roleml.shared.printable import LONGEST_TITLE, encodable, printable, shortened
 from roleml.shared.running_passes import PassState
 from roleml.shared.units import duration, some_of
 
@@ -160,7 +160,7 @@ class Progress:
 
 def title_of(metric: str) -> str:
     """Return a metric's name for a display: `val_own_loss` becomes "val_loss (local models)"."""
-    return re.sub(r"^(val_|test_|)own_(.+)", r"\1\2 (local models)", metric)
+    return re.sub(r"^(val_|test_|)own_(.+)", r"\1\2 (local models)", shortened(metric, LONGEST_TITLE))
 
 
 def clock(seconds: float) -> str:

@@ -22,6 +22,7 @@ from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SAMPLES, SECONDS, cum
 from roleml.runs.compare.differences import setting_title
 from roleml.runs.compare.own_models import title_with_model
 from roleml.runs.plot_style import GRID, INK
+from roleml.shared.printable import LONGEST_TITLE, printable, shortened
 from roleml.shared.replacing import replacing
 from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
@@ -184,7 +185,8 @@ def _draw_panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> N
         SECONDS: time,
         SAMPLES: "samples trained",
     }
-    axes.set(xlabel=names[axis], ylabel=_metric_in_words(title_with_model(comparison.title(metric))))
+    title = _metric_in_words(title_with_model(comparison.title(metric)))
+    axes.set(xlabel=names[axis], ylabel=printable(shortened(title, LONGEST_TITLE)))
     unknown = [group.label for group in groups if group.count(metric) and not group.curve(metric, axis)]
     if unknown:
         axes.set_title(fill(f"not shown, as their {axis} are unknown: {some_of(unknown)}", 50), fontsize=8)

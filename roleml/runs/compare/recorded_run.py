@@ -25,6 +25,7 @@ from roleml.runs.reading.reader import Reader
 from roleml.runs.reading.scores import is_series_entry
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
+from roleml.shared.printable import LONGEST_NAME
 from roleml.shared.usage import CommandError
 
 __all__ = ["CONFIG", "OUTCOME", "RecordedRun", "find_runs", "is_test", "is_validation", "read_run"]
@@ -215,9 +216,11 @@ def name_curves(collector: Curves) -> tuple[dict[str, Curve], list[str]]:
     curves = {f"{role}.{name}": curve for (role, name), curve in means.items()}
     main = [name for role, name in means if role == leading]
     curves |= {name: curves[f"{leading}.{name}"] for name in main}
-    shown = [name for name in main if name not in (*OF_THE_WORK, CHOSEN_STEP) and not _is_detail(name, main)]
+    names = set(main)
+    shown = [name for name in main if name not in (*OF_THE_WORK, CHOSEN_STEP) and not _is_detail(name, names)]
     # the curves of the clients' own models rank no runs, and have no column of their own
-    shown = [name for name in shown if is_test(name) or not _is_own_curve(name, main)]
+    of_own_models = {for_model(name, OWN) for name in main}
+    shown = [name for name in shown if is_test(name) or name not in of_own_models]
     return curves, sorted(shown, key=lambda name: (not name.startswith("test_"), not is_test(name)))
 
 
@@ -234,14 +237,10 @@ def _configured_goals(config: Any) -> Iterator[Goal]:
             yield from _configured_goals(child)
 
 
-def _is_own_curve(name: str, names: Iterable[str]) -> bool:
-    """Return True if a metric repeats one of `names` for the clients' own models, as `val_own_loss` does."""
-    return any(name == for_model(other, OWN) for other in names)
-
-
-def _is_detail(name: str, names: Iterable[str]) -> bool:
+def _is_detail(name: str, names: set[str]) -> bool:
     """Return True if a metric's name extends one of `names`, as `accuracy.worst` extends `accuracy`.
 
     A forecast's baselines and a flagged share rank no runs either.
     """
-    return is_series_entry(name) or any(name.startswith(f"{other}.") for other in names)
+    prefixes = (name[:end] for end, character in enumerate(name[:LONGEST_NAME]) if character == ".")
+    return is_series_entry(name) or not names.isdisjoint(prefixes)

@@ -20,7 +20,7 @@ from roleml.runs.compare.own_models import names_model
 from roleml.runs.compare.recorded_run import is_test
 from roleml.runs.reading.scores import HIDDEN, is_hidden
 from roleml.shared.intervals import ENDS
-from roleml.shared.printable import printable, write_rows
+from roleml.shared.printable import LONGEST_NAME, column_width, printable, shortened, write_rows
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -148,12 +148,14 @@ def _footnotes(comparison: Comparison) -> list[str]:
 
 def to_text(comparison: Comparison, last: int = 1) -> str:
     """Format a comparison as a plain-text table. Final values are means of each run's `last` steps."""
-    return align_columns(_display_rows(comparison, last, printable))
+    return align_columns(
+        _display_rows(comparison, last, lambda text: printable(shortened(text, LONGEST_NAME)))
+    )
 
 
 def align_columns(rows: Sequence[Sequence[str]]) -> str:
     """Return rows of cells as lines with aligned columns."""
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    widths = [column_width(column) for column in zip(*rows, strict=True)]
     return "\n".join(
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows
     )

@@ -12,7 +12,7 @@ from html import escape
 from itertools import count, takewhile
 from typing import NamedTuple
 
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, shortened
 from roleml.shared.units import counted
 
 #: The size of a chart in its own units. The page stretches it.
@@ -158,12 +158,12 @@ def number(value: float) -> str:
 
 def text(value: object) -> str:
     """Convert any value to one line of printable text, escaped for HTML."""
-    return escape(printable(str(value)))
+    return escape(printable(shortened(str(value))))
 
 
 def lines(value: str) -> str:
     """Escape a text for HTML, keeping its line breaks."""
-    return escape(printable(value, indent=""))
+    return escape(printable(shortened(value), indent=""))
 
 
 def table(
