@@ -66,6 +66,8 @@ class Floors:
     sites_verify_keys: bool = True
     #: the splits other than "train" on which a handwritten run trains
     training_splits: list[str] = field(default_factory=list)
+    #: only at a site that has made its own signing key: the site of each actor of a handwritten run
+    hosts: dict[str, str] | None = None
 
     def trains_on(self, split: str) -> bool:
         """Return True if the run computes gradients from a split, which then has the floors of training."""

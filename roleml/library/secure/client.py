@@ -62,6 +62,10 @@ class ClientSide:
         self._fields, self._threshold = plan.fields, plan.threshold
         holders = graph.holders(self._name)
         self._neighbours = {name: plan.keys[name] for name in holders if name != self._name}
+        if self._identity is not None and self._identity.relies_on_hosts:
+            # a hub could start this site a second time as a distant client, to have two lists confirmed
+            for name in sorted(plan.keys.keys() - holders):
+                self._check_keys(name, plan.keys[name])
         for name, keys in self._neighbours.items():
             self._check_keys(name, keys)
             self._common[name] = self._for_shares.agree(name, keys.for_shares)

@@ -1,6 +1,7 @@
 """Signing keys (Ed25519), which reach the clients on another way than through the broker.
 
 A folder has a file `ACTOR.key` for each actor of its machine, and the public keys of all in `public.txt`.
+At a site that has made its own key, these are named after sites, and the hub says which site has which actor.
 """
 
 from __future__ import annotations
@@ -21,27 +22,41 @@ PUBLIC = "public.txt"
 
 
 class Identity:
-    """The private key of an actor, and the public keys of the actors that it trusts."""
+    """The private key of an actor, and the public keys that it trusts.
 
-    def __init__(self, private: bytes, trusted: Mapping[str, bytes]) -> None:
+    If the keys are named after sites, `hosts` has the site of each actor that is not named like its site.
+    That mapping may be a lie, so it only chooses among the trusted keys.
+    """
+
+    def __init__(
+        self, private: bytes, trusted: Mapping[str, bytes], hosts: Mapping[str, str] | None = None
+    ) -> None:
         self.sign = Ed25519PrivateKey.from_private_bytes(private).sign
         self._trusted = trusted
+        self._hosts = hosts
+
+    @property
+    def relies_on_hosts(self) -> bool:
+        """True if any actor has the key of a site with another name."""
+        return any(actor != site for actor, site in (self._hosts or {}).items())
 
     def require_known(self, clients: Collection[str]) -> None:
-        """Raise ForgeryError unless each client has a trusted actor to itself."""
-        seen = set()
+        """Raise ForgeryError unless each client has a trusted key to itself."""
+        seen: dict[str | bytes, str] = {}
         for client in clients:
-            actor = _actor(client)
-            if actor not in self._trusted:
+            name = _key_name(client, self._hosts)
+            if name not in self._trusted:
                 raise ForgeryError(f"{client} has no key in {PUBLIC}; if it is new, hand out the new file")
-            if actor in seen:
-                raise ForgeryError(f"{client} is a second client with the key of {actor}")
-            seen.add(actor)
+            signer = name if self._hosts is None else self._trusted[name]  # two sites may show one key
+            if signer in seen:
+                raise ForgeryError(f"{client} is a second client with the key of {seen[signer]}")
+            seen[signer] = name
 
     def verify(self, client: str, signature: bytes, statement: bytes, subject: str) -> None:
         """Raise ForgeryError unless a known client has signed a statement. `subject` is for the message."""
+        key = self._trusted[_key_name(client, self._hosts)]
         try:
-            Ed25519PublicKey.from_public_bytes(self._trusted[_actor(client)]).verify(signature, statement)
+            Ed25519PublicKey.from_public_bytes(key).verify(signature, statement)
         except InvalidSignature as error:
             cause = f"{PUBLIC} is out of date" if signature else "that client has no ROLEML_KEYS"
             raise ForgeryError(
@@ -49,9 +64,10 @@ class Identity:
             ) from error
 
 
-def read_identity(folder: Path, actor: str) -> Identity:
-    """Read the keys of an actor. Raises ValueError if they are missing or damaged."""
-    file = folder / f"{actor}.key"
+def read_identity(folder: Path, actor: str, hosts: Mapping[str, str] | None = None) -> Identity:
+    """Read the keys of an actor: see `Identity`. Raises ValueError if they are missing or damaged."""
+    name = _key_name(actor, hosts)
+    file = folder / f"{name}.key"
     try:
         private, trusted = _key(read_text(file), file), read_public(folder)
     except OSError as error:
@@ -59,9 +75,9 @@ def read_identity(folder: Path, actor: str) -> Identity:
             f"cannot read {error.filename}: {error.strerror}; copy it from the folder that "
             "'roleml broker provision --keys' has written"
         ) from error
-    if trusted.get(actor) != _public(private):
+    if trusted.get(name) != _public(private):
         raise ValueError(f"{file} does not match {folder / PUBLIC}; copy both files again")
-    return Identity(private, trusted)
+    return Identity(private, trusted, hosts)
 
 
 def write_keys(
@@ -117,5 +133,7 @@ def _public(private: bytes) -> bytes:
     return Ed25519PrivateKey.from_private_bytes(private).public_key().public_bytes_raw()
 
 
-def _actor(client: str) -> str:
-    return client.partition("/")[0]
+def _key_name(client: str, hosts: Mapping[str, str] | None) -> str:
+    """Return the name of a client's key: that of its site in `hosts`, or else that of its actor."""
+    actor = client.partition("/")[0]
+    return (hosts or {}).get(actor, actor)

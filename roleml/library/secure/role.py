@@ -58,7 +58,7 @@ class HeldTerms:
         if bits not in BITS:
             raise option_error("bits", f"is {bits!r}; write one of {BITS}")
         threshold = max(threshold, _threshold_of_machine(), floors().threshold)
-        identity = read_identity(Path(os.environ[KEYS]), client.actor_name) if signs else None
+        identity = read_identity(Path(os.environ[KEYS]), client.actor_name, floors().hosts) if signs else None
         arrays = checked(values)
         asked = request_digest([str(caller), request] if identity else None)
         side = ClientSide(str(client), fields_of(arrays), bits, threshold, identity, asked)
