@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Set
+from collections.abc import Mapping, Set
 
 from roleml.hub.at_hub.consent import describe_missing_consent, devices_without_consent
 from roleml.hub.at_hub.machines import sort_naturally
@@ -18,13 +18,18 @@ from roleml.hub.at_hub.waiting_reasons import (
     describe_shortage,
 )
 from roleml.hub.common.messages import ANY_SITE, HUB
-from roleml.hub.common.releases import REPLACES_TARGETS, is_before, release_of
+from roleml.hub.common.releases import REPLACES_TARGETS, TRANSLATES_ACTORS, is_before, release_of
 from roleml.hub.common.status_text import abbreviate_names
 from roleml.library.caveats import SiteAbsence
 from roleml.library.conductor.helpers import match_actors
 
 #: A run does not start without a site that has left less than this long ago: it may just be restarting.
 RETURN_S = 15.0
+_UPGRADE = "upgrade the sites to 1.5.0, or give each actor the name of its site"
+#: the refusal that the hub states for a site before `TRANSLATES_ACTORS`
+CANNOT_TRANSLATE = (
+    f"its RoleML is too old for a secure sum of actors that are not named like their sites; {_UPGRADE}"
+)
 
 
 class Dispatcher:
@@ -131,7 +136,7 @@ class Dispatcher:
                 {name: self._machines.members[name].told for name in able}
             )
             consenting = [name for name in able if name not in roster.left_out]
-            roster.hosts = _assign_devices(ticket.actors, consenting, self._pinned_actors(ticket))
+            roster.hosts, roster.too_old = self._place_actors(ticket, consenting)
         hosts = roster.hosts
         devices = set(roster.hosts.values())
         if len(hosts) < ticket.needed:
@@ -169,6 +174,7 @@ class Dispatcher:
         reserved -= devices
         ticket.state = "running"
         ticket.hosts = hosts
+        ticket.refusals = ticket.refusals | roster.too_old
         ticket.began = now
         if len(hosts) != len(ticket.actors) and not ticket.fleet.elastic:
             ticket.left_out = roster.left_out
@@ -179,6 +185,37 @@ class Dispatcher:
         }
         ticket.token = new_token()  # all sites that were asked know the old one
         return ""
+
+    def _place_actors(self, ticket: Ticket, sites: list[str]) -> tuple[dict[str, str], dict[str, str]]:
+        """Return the site of each actor of a queued run, and the value of `Roster.too_old`."""
+        pinned = self._pinned_actors(ticket)
+        hosts = _assign_devices(ticket.actors, sites, pinned)
+        too_old: dict[str, str] = {}
+        if len(hosts) >= ticket.needed:  # or else the missing sites may still bring the right names
+            while refusals := self._refusals_for_sums(ticket, hosts):
+                too_old |= refusals
+                sites = [name for name in sites if name not in refusals]
+                hosts = _assign_devices(ticket.actors, sites, pinned)
+        return hosts, too_old
+
+    def _refusals_for_sums(self, ticket: Ticket, hosts: Mapping[str, str]) -> dict[str, str]:
+        """Return the next sites to leave out if an old site would look for a key under the name of an actor.
+
+        Old sites still work together if each summing actor is named like its site.
+        """
+        summing = {hosts[actor]: actor for actor in ticket.summing_actors if actor in hosts}
+        renamed = {site for site, actor in summing.items() if site != actor}
+        told = {site: self._machines.members[site].told for site in summing}
+        old = {site for site, each in told.items() if each.key and is_before(each.version, TRANSLATES_ACTORS)}
+        if not (old and renamed):
+            return {}
+        if old & renamed:
+            return dict.fromkeys(old & renamed, CANNOT_TRANSLATE)
+        if len(renamed) <= min(len(old), len(hosts) - ticket.needed):
+            names = abbreviate_names(self._machines.sort(old))
+            refusal = f"its actor has another name, so its key cannot be found by {names}; {_UPGRADE}"
+            return dict.fromkeys(renamed, refusal)
+        return dict.fromkeys(old, CANNOT_TRANSLATE)
 
     def assign_spares(self, ticket: Ticket, actors: list[str]) -> dict[str, str]:
         """Return a free spare site for as many of these actors of an elastic run as possible."""
@@ -218,11 +255,13 @@ class Dispatcher:
 
     def _unused_sites(self, ticket: Ticket) -> dict[str, str]:
         """Return why a run begins without each site that fits it. Those of other users only are not named."""
+        roster = self._rosters.of(ticket)
         reasons = {}
-        for name in self._machines.sort(self._rosters.of(ticket).asked - set(ticket.hosts.values())):
+        for name in self._machines.sort(roster.asked - set(ticket.hosts.values())):
             users = self._machines.members[name].told.works_for
             if users is None or ticket.owner in users:
-                reasons[name] = self._machines.why_absent(name, ticket).value
+                absence = self._machines.why_absent(name, ticket)
+                reasons[name] = (SiteAbsence.REFUSED if name in roster.too_old else absence).value
         if not ticket.fleet.labels:  # a site tells its labels when it joins
             for name in match_actors(self._machines.invited, ticket.fleet.devices):
                 if name not in self._machines.members:

@@ -272,7 +272,7 @@ class Draft:
             if is_generated:
                 config = with_released_names(attachments.detach(local))
             settings = plain(with_all_defaults(local))
-            honours = _honoured_rules(config)
+            classes = _role_classes(config)
             used = {}
             if self.key_file:
                 used = own_code(experiment.sources, {**local, "script": str(script or "")})
@@ -297,7 +297,7 @@ class Draft:
             # generated roles have a schema, and the data of any other run are not those of the sites
             predictor=_predictor_for_hub(experiment, is_generated=is_generated),
             used={name: path_by_content[code] for name, code in used.items() if code in path_by_content},
-            honours=honours,
+            honours=_honoured_rules(classes),
             purpose=self.purpose,
             needs=needs,
             seeds_by_rank=is_generated and (self.from_python or bool(weights) or "reader" in needs),
@@ -305,7 +305,9 @@ class Draft:
             own_keys=own_keys or {},
         )
         if not is_generated:
-            study = replace(study, actors=_actors_for_devices(study.fleet, experiment))
+            actors = _actors_for_devices(study.fleet, experiment)
+            summands = [name for name, cls in classes.items() if hasattr(cls, "answers_in_sums")]
+            study = replace(study, actors=actors, summand_classes=summands)
         with importing_from(experiment.sources):
             require_deliverable(study, weights)
         options = short_options(study.short) or {}
@@ -399,12 +401,21 @@ def _split_off_must_apply(config: Mapping[str, Any]) -> tuple[dict[str, Any], di
     return dict(config), by_actor
 
 
-def _honoured_rules(config: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the site rules that each role class lists in `honours`, unless only the sites have it."""
-    rules = {}
+def _role_classes(config: Mapping[str, Any]) -> dict[str, type]:
+    """Return the classes of a run's roles by their written names, except those that only the sites have."""
+    classes = {}
     for name in sorted(set(map(class_of, roles_in(config)))):
         with suppress(Exception):  # a module may raise anything; the run reports that
-            rules[name] = list(map(str, vars(as_class(name)).get("honours", ())))
+            classes[name] = as_class(name)
+    return classes
+
+
+def _honoured_rules(classes: Mapping[str, type]) -> dict[str, list[str]]:
+    """Return the site rules that each role class lists in `honours`."""
+    rules = {}
+    for name, cls in classes.items():
+        with suppress(TypeError):  # the value is not a collection; the run reports that
+            rules[name] = list(map(str, vars(cls).get("honours", ())))
     return rules
 
 

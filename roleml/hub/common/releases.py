@@ -1,4 +1,4 @@
-"""The first releases of RoleML whose sites keep a rule, and the comparison with a site's version."""
+"""The first releases of RoleML whose sites have an ability, and the comparison with a site's version."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import re
 #: the first releases in which `min_count` replaces rare values in a model's inputs, and in its target
 REPLACES_INPUTS = (1, 0)
 REPLACES_TARGETS = (1, 1)
+#: the first release in which a site with its own key finds the keys of actors that are not named like sites
+TRANSLATES_ACTORS = (1, 5)
 
 
 def release_of(version: str) -> tuple[int, int] | None:

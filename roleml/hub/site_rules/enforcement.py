@@ -47,6 +47,8 @@ _DEFAULT_MIN_COUNT = 5
 #: the constructors that keep the floors
 _READERS = ("data", "table", "columns", "images")
 _TRAINERS = ("epoch", "record-trainer", "script")
+#: the library's roles that a site with keys runs only with the step `secure-sum`
+SUMMING_CLIENTS = (*_TRAINERS, "statistics-client", "tree-client")
 
 
 def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
@@ -82,8 +84,7 @@ def record_privacy_obstacle(roles: Iterable[Any]) -> str:
 
 def require_secure_sum(settings: DeviceSettings, run: Proposal) -> None:
     """Raise ValueError if the library's clients would withhold all answers, as the site has keys."""
-    clients = (*_TRAINERS, "statistics-client", "tree-client")
-    if run.secure_sum is None and any(is_class(role, name) for role in run.own for name in clients):
+    if run.secure_sum is None and any(is_class(role, name) for role in run.own for name in SUMMING_CLIENTS):
         advice = secure_sum_advice(settings, run)
         cause = "signing keys" if settings.verify_keys else "the rule 'verify_keys: false'"
         raise ValueError(f"it has {cause}, so it answers only in secure sums; {advice}")

@@ -6,11 +6,12 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.submission import CLIENTS, Study
+from roleml.hub.site_rules.enforcement import SUMMING_CLIENTS
 from roleml.hub.site_rules.proposal import PEER
 from roleml.library.conductor.clients import ClientNames
-from roleml.library.conductor.helpers import match_actors, one_by_one
-from roleml.runs.config_reader import class_of, options_of, role_at
-from roleml.shared.collections.nested import value_at
+from roleml.library.conductor.helpers import match_actors, one_by_one, repeated
+from roleml.runs.config_reader import class_of, find_step, is_class, options_of, role_at, roles_in, steps_of
+from roleml.shared.collections.nested import mapping_at, value_at
 from roleml.shared.units import counted
 
 _AGGREGATOR = "roleml.library.architectures.hierarchy.EdgeAggregator"
@@ -19,7 +20,8 @@ _AGGREGATOR = "roleml.library.architectures.hierarchy.EdgeAggregator"
 def placement_problem(study: Study, machine: str, hosts: Mapping[str, str]) -> str:
     """Return the reason why a site has no place in a run, or why the hub cannot run it with `hosts`."""
     if study.actors:
-        return ""
+        sites = repeated(hosts.values())
+        return next((f"the hub has placed several actors at {site}" for _, site in sites), "")
     if machine == HUB:
         return next(_problems_of_fleet(study, list(hosts)), "")
     return next(_problems_of_device(study, machine), "")
@@ -37,6 +39,21 @@ def groups_in(study: Study, devices: Sequence[str]) -> dict[str, list[str]]:
             pattern = ClientNames.resolved(pattern, dict.fromkeys(devices, ())) or pattern
             groups[actor] = match_actors(devices, pattern)
     return groups
+
+
+def summing_actors(study: Study) -> list[str]:
+    """Return the actors of a handwritten run that answer in secure sums, if their sites have keys."""
+    if not study.actors:
+        return []
+    classes = ["tester"]  # it needs no step
+    if find_step("secure-sum", steps_of(roles_in(study.config))) is not None:
+        classes += [*SUMMING_CLIENTS, *study.summand_classes]
+    actors = set()
+    for pattern in mapping_at(study.config, "roles"):
+        roles = mapping_at(study.config, "roles", pattern).values()
+        if any(is_class(role, name) for role in roles for name in classes):
+            actors.update(match_actors(study.actors, pattern))
+    return sorted(actors)
 
 
 def _problems_of_device(study: Study, name: str) -> Iterator[str]:
