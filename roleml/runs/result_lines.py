@@ -11,7 +11,7 @@ from roleml.runs.notes import Line
 from roleml.runs.reading.contributions import describe_imbalance
 from roleml.runs.reading.result import Cost, FleetSummary, RunResult
 from roleml.runs.reading.scores import Basis, Score, Scores
-from roleml.shared.printable import printable
+from roleml.shared.printable import LONGEST_TITLE, printable, shortened
 from roleml.shared.units import counted, duration, size
 
 #: the number of clients that get a line of their own
@@ -107,7 +107,7 @@ def as_table(lines: Iterable[Line]) -> str:
         (os.path.basename(label.rstrip("/")) if len(label) > 20 else label, text) for label, text in lines
     ]
     width = max(len(label) for label, _ in rows)
-    return "\n".join(printable(f"{label:{width}}  {text}") for label, text in rows)
+    return "\n".join(printable(f"{label:{width}}  {shortened(text)}") for label, text in rows)
 
 
 def format_run_time(seconds: float, real_seconds: float | None) -> str:
@@ -121,7 +121,7 @@ def format_scores(scores: Scores, prefix: str = "", *, intervals: bool = False) 
     """Format the main scores as "accuracy 0.950 (0.920 to 0.970), loss 0.120". Names get the `prefix`."""
     texts = []
     for name, score in scores.main.items():
-        text = f"{prefix}{name} {score.text(format_number)}"
+        text = f"{prefix}{shortened(name, LONGEST_TITLE)} {score.text(format_number)}"
         if intervals and score.interval is not None:
             text += f" ({' to '.join(map(format_number, score.interval))})"
         texts.append(text)

@@ -15,6 +15,8 @@ from typing import Any
 import pytest
 from prometheus_client import Metric
 
+import roleml.essentials as rml
+from roleml.cli.hub.submit import say_result
 from roleml.cli.main import main
 from roleml.cli.prometheus.collector import families
 from roleml.cli.prometheus.hub_collector import hub_families
@@ -22,6 +24,7 @@ from roleml.hub.at_user.watching import watch
 from roleml.hub.common.messages import Activity, Overview, RunView, from_mapping
 from roleml.hub.ui.hub_pages import overview_page
 from roleml.monitoring.survey import Sight
+from roleml.runs.reading.reader import Reader
 from roleml.runs.run import Run
 from roleml.shared.printable import shortened, strict_json
 from tests.actors import Actors
@@ -219,6 +222,12 @@ def test_the_report_of_a_runs_process_is_small() -> None:
 # run folders
 
 
+class Diverging(rml.Role):
+    @rml.Task(expand=True)
+    def train(self, _: rml.RoleInstanceID) -> dict[str, float]:
+        return {"loss": math.nan}
+
+
 def test_one_runs_huge_texts_do_not_widen_the_list_of_runs(tmp_path: Path, output: Output) -> None:
     name = f"{HUGE}.accuracy"
     record(tmp_path / "usual", {f"{LONG}.accuracy": [0.25]})
@@ -232,6 +241,40 @@ def test_one_runs_huge_texts_do_not_widen_the_list_of_runs(tmp_path: Path, outpu
     output("report", folder)
     assert (folder / "report.html").stat().st_size < 200_000
     assert name in (folder / "run.json").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("options", [{}, {"model": "mlp"}], ids=["any run", "training"])
+@pytest.mark.parametrize("names", [[HUGE], [f"m{n}" for n in range(3000)]], ids=["huge", "many"])
+def test_the_result_that_watch_and_fetch_print_is_small(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], names: list[str], options: dict[str, str]
+) -> None:
+    result = {"loss": 0.25, **dict.fromkeys(names, 0.5)}
+    folder = record(tmp_path / "run", {name: [number] for name, number in result.items()})
+    Run(
+        folder, "odd", state="complete", began="2026-01-01", result=result, details={"options": options}
+    ).save()
+    say_result(Reader(folder).read())
+    said = capsys.readouterr().err
+    assert len(said) < 25_000
+    assert "loss 0.25" in said
+
+
+def test_a_diverged_simulation_prints_null_and_stores_nan(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, output: Output
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    config = {
+        "profiles": [{"name": "lab"}],
+        "roles": {"lab": {"trainer": f"{__name__}.Diverging"}},
+        "relationship_rules": {"conductor": {"trainer": "lab"}},
+        "experiment": {"commands": ["call trainer train"]},
+    }
+    file = tmp_path / "config.json"
+    file.write_text(json.dumps(config))
+    printed = output("simulate", file, "--json", "--quiet")
+    assert parse_strictly(printed)["result"] == {"loss": None}
+    (stored,) = tmp_path.glob("runs/*/outcome.json")
+    assert math.isnan(json.loads(stored.read_text())["result"]["loss"])
 
 
 @pytest.mark.slow

@@ -123,6 +123,12 @@ def test_an_actor_that_is_built_again_closes_its_file(tmp_path: Path) -> None:
     ]
 
 
+def test_the_json_format_escapes_a_file_name_that_is_not_utf_8(capsys: pytest.CaptureFixture[str]) -> None:
+    configure_logging("a", log_format="json")
+    logger.info("reading %s", "caf\udce9.csv")
+    assert json.loads(capsys.readouterr().out)["message"] == r"reading caf\udce9.csv"
+
+
 def test_the_json_format_has_one_object_per_line(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     configure_logging("a", log_format="json", file=tmp_path / "a.log")
     logger.info("two\nlines of %s", "text")

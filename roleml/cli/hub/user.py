@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least
 from roleml.hosting.foreground import Command, telling
-from roleml.shared.printable import printable, strict_json
+from roleml.shared.printable import printable, shortened, strict_json
 
 if TYPE_CHECKING:
     from roleml.hub.at_user.client import HubClient
@@ -63,7 +63,7 @@ def connected(arguments: argparse.Namespace) -> Iterator[HubClient]:
 def say(*lines: str) -> None:
     """Print for people, and indent all lines but the first. The standard output is for ids and paths."""
     if lines:
-        print("\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)
+        print("\n  ".join(printable(shortened(line)) for line in lines), file=sys.stderr, flush=True)
 
 
 def print_listing(entries: Sequence[Any], table: list[str], *, as_json: bool) -> None:

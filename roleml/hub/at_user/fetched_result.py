@@ -17,6 +17,7 @@ from roleml.runs.report.result import result_of, returned_by_role
 from roleml.runs.result_lines import caveat_lines, cost_lines, participation_lines, score_lines
 from roleml.runs.series_result import SeriesResult
 from roleml.shared.collections.nested import value_at
+from roleml.shared.printable import LONGEST_TITLE, shortened
 from roleml.shared.units import counted, some_of
 
 #: the sites' warnings about their data, such as the notes on leaks, that stand below a result
@@ -54,7 +55,9 @@ def report_lines(run: Run) -> list[str]:
     arranged = result_of(run)
     lines = []
     for caption, scores in arranged.groups.items():
-        numbers = [f"{name} {score.text(number)}" for name, score in scores.numbers.items()]
+        numbers = [
+            f"{shortened(name, LONGEST_TITLE)} {score.text(number)}" for name, score in scores.numbers.items()
+        ]
         if numbers:
             lines.append(f"{caption.partition(':')[0]}: {', '.join(numbers)}")
     result = run.result
