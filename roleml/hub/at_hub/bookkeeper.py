@@ -18,7 +18,8 @@ from roleml.hub.at_hub.store import State, Store
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.messages import HUB, OPEN, CheckIn
 from roleml.hub.common.reasons import display_reason
-from roleml.hub.common.submission import Packed
+from roleml.hub.common.submission import Packed, Submission
+from roleml.hub.site_rules.placement import summing_actors
 from roleml.hub.site_rules.settings import HubSettings
 
 logger = logging.getLogger("roleml.hub")
@@ -82,6 +83,11 @@ class Bookkeeper:
                 schedule.end(ticket, "failed", "the hub has lost its settings", now)
             elif ticket.hosts and not self._hub.folder_of(ticket.number).exists():
                 ticket.begin_again()
+        for ticket in schedule.open:
+            if ticket.actors and not ticket.summing_actors:  # 1.4.0 has not stored them
+                with suppress(ValueError):  # each machine refuses such a run, and says why
+                    study = Submission.unpack(submissions[ticket.digest]).study
+                    ticket.summing_actors = summing_actors(study)
 
     def advance(self, *, has_news: bool) -> Changes:
         """Make the due decisions, and store them. `has_news` tells that the caller has changed the queue."""

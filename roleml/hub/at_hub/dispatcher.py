@@ -25,10 +25,10 @@ from roleml.library.conductor.helpers import match_actors
 
 #: A run does not start without a site that has left less than this long ago: it may just be restarting.
 RETURN_S = 15.0
-_UPGRADE = "upgrade the sites to 1.5.0, or give each actor the name of its site"
 #: the refusal that the hub states for a site before `TRANSLATES_ACTORS`
 CANNOT_TRANSLATE = (
-    f"its RoleML is too old for a secure sum of actors that are not named like their sites; {_UPGRADE}"
+    "its RoleML is too old for a secure sum of actors that are not named like their sites; "
+    "upgrade it to 1.5.0, or give each actor the name of its site"
 )
 
 
@@ -191,29 +191,41 @@ class Dispatcher:
         pinned = self._pinned_actors(ticket)
         hosts = _assign_devices(ticket.actors, sites, pinned)
         too_old: dict[str, str] = {}
-        if len(hosts) >= ticket.needed:  # or else the missing sites may still bring the right names
-            while refusals := self._refusals_for_sums(ticket, hosts):
-                too_old |= refusals
-                sites = [name for name in sites if name not in refusals]
-                hosts = _assign_devices(ticket.actors, sites, pinned)
+        # While sites are missing, they may still bring the right names.
+        if len(hosts) < ticket.needed or not self._refusals_for_sums(ticket, hosts):
+            return hosts, too_old
+        actors = sorted(ticket.actors, key=lambda actor: actor not in ticket.summing_actors)
+        sites = sorted(sites, key=self._cannot_translate)  # so old sites get the actors that do not sum
+        hosts = _assign_devices(actors, sites, pinned)
+        while refusals := self._refusals_for_sums(ticket, hosts):
+            too_old |= refusals
+            sites = [name for name in sites if name not in refusals]
+            hosts = _assign_devices(actors, sites, pinned - too_old.keys())
         return hosts, too_old
 
-    def _refusals_for_sums(self, ticket: Ticket, hosts: Mapping[str, str]) -> dict[str, str]:
-        """Return the next sites to leave out if an old site would look for a key under the name of an actor.
+    def _cannot_translate(self, site: str) -> bool:
+        """Return True if a site has made its own key, but looks for keys under the names of actors."""
+        told = self._machines.members[site].told
+        return bool(told.key) and is_before(told.version, TRANSLATES_ACTORS)
 
-        Old sites still work together if each summing actor is named like its site.
+    def _refusals_for_sums(self, ticket: Ticket, hosts: Mapping[str, str]) -> dict[str, str]:
+        """Return the next sites to leave out, so that no old site misses a key in the run's secure sums.
+
+        Old sites still work together if each summing actor is named like its site. A site without a key of
+        its own is in none of their sums.
         """
         summing = {hosts[actor]: actor for actor in ticket.summing_actors if actor in hosts}
-        renamed = {site for site, actor in summing.items() if site != actor}
-        told = {site: self._machines.members[site].told for site in summing}
-        old = {site for site, each in told.items() if each.key and is_before(each.version, TRANSLATES_ACTORS)}
+        old = set(filter(self._cannot_translate, summing))
+        members = self._machines.members
+        renamed = {site for site, actor in summing.items() if site != actor and members[site].told.key}
         if not (old and renamed):
             return {}
         if old & renamed:
             return dict.fromkeys(old & renamed, CANNOT_TRANSLATE)
-        if len(renamed) <= min(len(old), len(hosts) - ticket.needed):
+        can_go_on_without_renamed = len(hosts) - len(renamed) >= ticket.needed
+        if can_go_on_without_renamed and len(renamed) <= len(old):
             names = abbreviate_names(self._machines.sort(old))
-            refusal = f"its actor has another name, so its key cannot be found by {names}; {_UPGRADE}"
+            refusal = f"its actor is not named like the site, which needs RoleML 1.5.0 at {names}"
             return dict.fromkeys(renamed, refusal)
         return dict.fromkeys(old, CANNOT_TRANSLATE)
 
@@ -225,10 +237,15 @@ class Dispatcher:
         return _assign_devices(actors, self._machines.sort(free), self._pinned_actors(ticket))
 
     def _pinned_actors(self, ticket: Ticket) -> set[str]:
-        """Return the actors of a live run that are named like a site, and so run nowhere else."""
-        if not ticket.is_live:
-            return set()
-        return {*self._machines.invited, *self._machines.members}.intersection(ticket.actors)
+        """Return the actors that are named like a site, and run nowhere else.
+
+        That holds in a live run, and in a secure sum with old sites, which find keys only by such names.
+        """
+        if ticket.is_live:
+            return {*self._machines.invited, *self._machines.members}.intersection(ticket.actors)
+        roster = self._rosters.of(ticket)
+        named = (roster.asked - roster.refusals.keys()).intersection(ticket.summing_actors)
+        return named if any(map(self._cannot_translate, named & roster.able)) else set()
 
     def _returning_sites(self, ticket: Ticket, now: float) -> list[str]:
         """Return the offline sites for which a queued run still waits.

@@ -38,6 +38,7 @@ from roleml.hub.common.open_runs import objection_to_options, objection_to_perso
 from roleml.hub.common.submission import LIVE_RUNS, SCRIPT_FILE, SITES_STORE_MODELS, Study, Submission
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
+from roleml.library.secure.role import Summand
 from roleml.names import with_released_names
 from roleml.runs.config_reader import class_of, options_of, role_at, roles_in
 from roleml.runs.json_values import plain
@@ -306,7 +307,7 @@ class Draft:
         )
         if not is_generated:
             actors = _actors_for_devices(study.fleet, experiment)
-            summands = [name for name, cls in classes.items() if hasattr(cls, "answers_in_sums")]
+            summands = [name for name, cls in classes.items() if _is_own_summand(cls)]
             study = replace(study, actors=actors, summand_classes=summands)
         with importing_from(experiment.sources):
             require_deliverable(study, weights)
@@ -408,6 +409,11 @@ def _role_classes(config: Mapping[str, Any]) -> dict[str, type]:
         with suppress(Exception):  # a module may raise anything; the run reports that
             classes[name] = as_class(name)
     return classes
+
+
+def _is_own_summand(cls: type) -> bool:
+    """Return True for a subclass of `Summand` that is not the library's, so that the hub does not know it."""
+    return issubclass(cls, Summand) and not cls.__module__.startswith("roleml.")
 
 
 def _honoured_rules(classes: Mapping[str, type]) -> dict[str, list[str]]:

@@ -45,15 +45,17 @@ def summing_actors(study: Study) -> list[str]:
     """Return the actors of a handwritten run that answer in secure sums, if their sites have keys."""
     if not study.actors:
         return []
-    classes = ["tester"]  # it needs no step
+    classes = ["tester", *study.summand_classes]  # these need no step
     if find_step("secure-sum", steps_of(roles_in(study.config))) is not None:
-        classes += [*SUMMING_CLIENTS, *study.summand_classes]
-    actors = set()
+        # a submitter with 1.4.0 only tells which classes keep the rule that demands this step
+        classes += [*SUMMING_CLIENTS, *(name for name, rules in study.honours.items() if "requires" in rules)]
+    is_summing: dict[tuple[str, str], bool] = {}  # a later pattern replaces a role of the same name
     for pattern in mapping_at(study.config, "roles"):
-        roles = mapping_at(study.config, "roles", pattern).values()
-        if any(is_class(role, name) for role in roles for name in classes):
-            actors.update(match_actors(study.actors, pattern))
-    return sorted(actors)
+        actors = match_actors(study.actors, pattern)
+        for name, role in mapping_at(study.config, "roles", pattern).items():
+            sums = any(is_class(role, each) for each in classes)
+            is_summing.update({(actor, name): sums for actor in actors})
+    return sorted({actor for (actor, _), sums in is_summing.items() if sums})
 
 
 def _problems_of_device(study: Study, name: str) -> Iterator[str]:

@@ -45,6 +45,8 @@ class Identity:
         seen: dict[str | bytes, str] = {}
         for client in clients:
             name = _key_name(client, self._hosts)
+            if name not in self._trusted and self.relies_on_hosts:
+                raise ForgeryError(f"the hub has placed {client} at {name}, whose key is not accepted here")
             if name not in self._trusted:
                 raise ForgeryError(f"{client} has no key in {PUBLIC}; if it is new, hand out the new file")
             signer = name if self._hosts is None else self._trusted[name]  # two sites may show one key

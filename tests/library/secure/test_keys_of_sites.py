@@ -92,7 +92,9 @@ def test_an_actor_without_a_known_site_is_refused(folder: Path, tmp_path: Path, 
     each = Sum(3)
     for actor, keys in ((A, folder), (B, folder), (C, tmp_path / "forged")):
         tell(each, actor, keys, hosts)
-    with pytest.raises(ForgeryError, match=f"{C}/trainer has no key in public.txt"):
+    with pytest.raises(
+        ForgeryError, match=f"placed {C}/trainer at {hosts.get(C, C)}, whose key is not accepted"
+    ):
         each.run()
     assert not each.answers["share"]
 
