@@ -2,17 +2,25 @@
 groups:
   - name: roleml-hub
     rules:
-      # The hubs whose state is unknown: the hub does not answer, or its exporter does not. An exporter that you remove from
-      # Prometheus counts for an hour. One that has never answered is only recognised if its job is named "roleml".
+      # The hubs whose state is unknown: the hub does not answer, or its exporter does not. An exporter that has never answered
+      # is only recognised if its job is named "roleml". A job that has lost all its exporters counts for an hour.
       - record: roleml:silent_hubs
         expr: |
           roleml_hub_online == 0
-          or (last_over_time(roleml_hub_online[1h]) unless roleml_hub_online)
-          or (up == 0 and (roleml:silent_hubs or up{job="roleml"}))
+          or (up == 0 and (last_over_time(roleml_hub_online[1h]) or roleml:silent_hubs or up{job="roleml"}))
+          or (last_over_time(roleml_hub_online[1h]) unless on (job) roleml_hub_online)
 
       # A silent hub has no metrics, but its problems remain. The last line of a rule keeps its alerts until the hub answers.
+      # An alert that is still pending survives only a short silence. An offline site cannot tell whether it is still paused.
       - record: roleml:held_alerts
-        expr: max without (alertstate) (ALERTS{alertname=~"RoleML.*"}) and on (job, instance) roleml:silent_hubs
+        expr: |
+          max without (alertstate) (
+            (
+              ALERTS{alertname=~"RoleML.*", alertstate="firing"}
+              or (ALERTS{alertname=~"RoleML.*"} unless on (job, instance) ALERTS{alertname="RoleMLHubOffline", alertstate="firing"})
+            ) and on (job, instance) roleml:silent_hubs
+            or (ALERTS{code="site-paused", alertstate="firing"} and on (job, instance, site) roleml_hub_site_online == 0)
+          )
 
       # The exporter cannot start while the broker is unreachable.
       - alert: RoleMLHubOffline
@@ -27,7 +35,7 @@ groups:
       - alert: RoleMLProblem
         expr: |
           roleml_hub_problem{code!~"hub-paused|site-offline|run-hanging|run-failed|certificate-expiring"} == 2
-          or on (job, instance) roleml:held_alerts{alertname="RoleMLProblem"}
+          or on (job, instance, code, site, run) roleml:held_alerts{alertname="RoleMLProblem"}
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -57,6 +57,14 @@ CASES = {
         {'roleml_hub_online{job="one"}': "1x90", 'roleml_hub_online{job="two"}': "1 1 stale"},
         {3: [], 4: [SILENT], 59: [SILENT], 62: []},
     ),
+    "an exporter that has moved": (
+        "RoleMLHubOffline",
+        {
+            'roleml_hub_online{job="one", instance="a"}': "1 1 stale",
+            'roleml_hub_online{job="one", instance="b"}': "_ _ 1x30",
+        },
+        {4: [], 30: []},
+    ),
     "problems of each level, and a code of a later release": (
         "RoleMLProblem",
         {

@@ -139,6 +139,14 @@ def series_of(found, values="{0}x30"):
     return series
 
 
+def series_over_time(timeline):
+    """Return promtool's series for one scrape each minute. An empty scrape has failed."""
+    scrapes = [series_of(found, "{0}") for found in timeline]
+    names = {name for scrape in scrapes for name in scrape}
+    series = {name: " ".join(scrape.get(name, "stale") for scrape in scrapes) for name in names}
+    return series | {f"up{{{TARGET}}}": " ".join("1" if scrape else "0" for scrape in scrapes)}
+
+
 def named(*alerts):
     return [f'{{alertname="{alert}"}}' for alert in alerts if alert]
 
@@ -208,16 +216,33 @@ def test_an_alert_holds_until_the_hub_says_that_the_problem_is_over(tmp_path, co
         gap = {key: number for key, number in sick.items() if key[0].startswith("roleml_certificate")}
         gap["roleml_hub_online", frozenset()] = 0
     healthy = scraped(study(), ending_in(365))
-    scrapes = [series_of(found, "{0}") for found in (sick, gap, healthy)]
-    timeline = [scrapes[0]] * 10 + [scrapes[1]] * minutes + [scrapes[0]] * (minutes == 1) * 9 + [scrapes[2]]
-    names = {name for scrape in scrapes for name in scrape}
-    series = {name: " ".join(scrape.get(name, "stale") for scrape in timeline) for name in names}
-    series[f"up{{{TARGET}}}"] = " ".join("1" if scrape else "0" for scrape in timeline)
+    timeline = [sick] * 10 + [gap] * minutes + [sick] * 9 * (minutes == 1) + [healthy]
+    series = series_over_time(timeline)
 
     last = len(timeline) - 1
     query = f'sum by (alertname) (ALERTS{{alertname="{case.alert}", alertstate="firing"}})'
     checks = [(query, minute, named(case.alert)) for minute in range(9, last)]
     check_queries(tmp_path, series, [*checks, (FIRING, last, [])])
+
+
+def test_the_alert_of_a_paused_site_holds_while_a_restarted_hub_takes_it_for_offline(tmp_path):
+    paused, offline = (CASES[code].overview for code in ("site-paused", "site-offline"))
+    scrapes = [scraped(each, {}) for each in (paused, offline, study())]
+    series = series_over_time([scrapes[0]] * 10 + [scrapes[1]] + [scrapes[0]] * 9 + [scrapes[2]])
+    checks = [(FIRING, minute, named("RoleMLProblem")) for minute in range(9, 20)]
+    check_queries(tmp_path, series, [*checks, (FIRING, 20, [])])
+
+
+def test_a_brief_problem_raises_no_alert_when_the_hub_falls_silent(tmp_path):
+    sick = scraped(study(paused="its disk is full", state="offline"), {})
+    series = series_over_time([sick] + [{}] * 30)
+    check_queries(tmp_path, series, [(FIRING, minute, named("RoleMLHubOffline")) for minute in (5, 6, 30)])
+
+
+def test_frequent_failed_scrapes_do_not_keep_an_alert_from_firing(tmp_path):
+    offline = scraped(CASES["site-offline"].overview, {})
+    series = series_over_time([offline, offline, {}] * 4)
+    check_queries(tmp_path, series, [(FIRING, minute, named("RoleMLSiteOffline")) for minute in range(5, 12)])
 
 
 FAILED = run(failures={"north": ERROR.reason})
@@ -238,7 +263,16 @@ REFUSAL = SiteFailure(9, 0.0, "it has no data", is_refusal=True)
         (study(FAILED, run(8, hosts={}), last_failure=REFUSAL, last_trained=SiteTraining(8, 0.0)), False),
         (study(replace(FAILED, state="failed"), last_failure=ERROR), False),
         (study(replace(FAILED, state="stopped"), last_failure=ERROR), False),
-        (study(run(), last_failure=replace(ERROR, reason=f"{TIME_IS_UP} after 60 s")), False),
+        (study(run(), last_failure=ERROR), False),  # it has recovered during the run
+        (study(replace(FAILED, ended=-6 * 86400), last_failure=ERROR), True),
+        (study(replace(FAILED, ended=-8 * 86400), last_failure=ERROR), False),
+        (
+            study(
+                run(refusals={"north": TIME_IS_UP}),
+                last_failure=replace(ERROR, reason=f"{TIME_IS_UP} after 60 s"),
+            ),
+            False,
+        ),
         (study(last_failure=ERROR), False),
     ],
 )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from enum import Enum
+from enum import Enum, Flag, auto
 from typing import NamedTuple
 
 from roleml.hub.common.messages import OUTSIDE_HOURS, TIME_IS_UP, DeviceView, Overview, RunView
@@ -18,41 +18,51 @@ from roleml.monitoring.problems import DAY_S, certificate_warnings
 
 #: The time for which the bad end of a run is a problem.
 RECENT_S = 3600
+#: The longest time for which a site is failing after a run's end. Its submitter may never send another run.
+FAILING_S = 7 * DAY_S
 FAILED_STATES = ("failed", "refused")
+
+
+class Effect(Flag):
+    """The places in which a problem counts."""
+
+    #: It fails `status --strict`.
+    STRICT = auto()
+    #: `devices --attention` lists its site.
+    ATTENTION = auto()
+    ALERT = auto()
 
 
 class Code(Enum):
     """A kind of problem, with its name in the metrics and its effects.
 
-    Scripts and alert rules rely on the causes of `--strict` and of the metrics about attention, so those
-    causes must not change. A site `needs_attention` if `devices --attention` lists it.
+    Scripts and alert rules rely on the causes of `STRICT` and `ATTENTION`, so those must not change.
     """
 
-    # the name, and then: fails `--strict`, needs attention, alerts
-    HUB_PAUSED = "hub-paused", True, False, True
-    CERTIFICATE_EXPIRING = "certificate-expiring", True, False, True
-    RUN_HANGING = "run-hanging", True, False, True
-    RUN_FAILED = "run-failed", False, False, True
-    RUN_NOT_STARTED = "run-not-started", False, False, True
-    SITE_OFFLINE = "site-offline", True, True, True
-    SITE_PAUSED = "site-paused", True, True, True
+    HUB_PAUSED = "hub-paused", Effect.STRICT | Effect.ALERT
+    CERTIFICATE_EXPIRING = "certificate-expiring", Effect.STRICT | Effect.ALERT
+    RUN_HANGING = "run-hanging", Effect.STRICT | Effect.ALERT
+    RUN_FAILED = "run-failed", Effect.ALERT
+    RUN_NOT_STARTED = "run-not-started", Effect.ALERT
+    SITE_OFFLINE = "site-offline", Effect.STRICT | Effect.ATTENTION | Effect.ALERT
+    SITE_PAUSED = "site-paused", Effect.STRICT | Effect.ATTENTION | Effect.ALERT
     #: Runs go on without the site's work, so no other alert tells of its failure.
-    SITE_FAILING = "site-failing", False, True, True
+    SITE_FAILING = "site-failing", Effect.ATTENTION | Effect.ALERT
     #: any other failure or refusal that is not resolved
-    SITE_FAILED_OR_REFUSED = "site-failed-or-refused", False, True, False
-    SITE_NOT_JOINED = "site-not-joined", False, True, False
-    MODEL_MISSING = "model-missing", False, True, False
-    DATA_PROBLEM = "data-problem", False, True, False
-    OLD_VERSION = "old-version", False, True, False
-    KEY_NOT_ACCEPTED = "key-not-accepted", False, True, False
-    KEY_RULE_DIFFERS = "key-rule-differs", False, True, False
-    APPROVAL_PENDING = "approval-pending", False, True, False
+    SITE_FAILED_OR_REFUSED = "site-failed-or-refused", Effect.ATTENTION
+    SITE_NOT_JOINED = "site-not-joined", Effect.ATTENTION
+    MODEL_MISSING = "model-missing", Effect.ATTENTION
+    DATA_PROBLEM = "data-problem", Effect.ATTENTION
+    OLD_VERSION = "old-version", Effect.ATTENTION
+    KEY_NOT_ACCEPTED = "key-not-accepted", Effect.ATTENTION
+    KEY_RULE_DIFFERS = "key-rule-differs", Effect.ATTENTION
+    APPROVAL_PENDING = "approval-pending", Effect.ATTENTION
 
-    def __init__(self, label: str, fails_strict: bool, needs_attention: bool, alerts: bool) -> None:
+    def __init__(self, label: str, effects: Effect) -> None:
         self.label = label
-        self.fails_strict = fails_strict
-        self.needs_attention = needs_attention
-        self.alerts = alerts
+        self.fails_strict = Effect.STRICT in effects
+        self.needs_attention = Effect.ATTENTION in effects
+        self.alerts = Effect.ALERT in effects
 
 
 class Problem(NamedTuple):
@@ -69,7 +79,7 @@ def hub_problems(overview: Overview, certificates: Mapping[str, float], now: flo
     problems = [problem for run in overview.runs for problem in _run_problems(run, now)]
     if _is_fault(overview.paused):
         problems.append(Problem(Code.HUB_PAUSED, f"paused: {overview.paused}"))
-    failing = _failing_sites(overview.devices, overview.runs)
+    failing = _failing_sites(overview.devices, overview.runs, now)
     for site in overview.all_devices:
         problems += site_problems(site, is_failing=site.name in failing)
     if certificate_warnings(certificates):
@@ -136,7 +146,7 @@ def _is_fault(pause: str) -> bool:
     return bool(pause) and not pause.startswith(OUTSIDE_HOURS)
 
 
-def _failing_sites(sites: Sequence[DeviceView], runs: Sequence[RunView]) -> set[str]:
+def _failing_sites(sites: Sequence[DeviceView], runs: Sequence[RunView], now: float) -> set[str]:
     """Return the sites that have failed in a run that went on, and have not worked for its submitter since.
 
     A run that has failed has its own alert. Whoever has stopped a run knows about it.
@@ -152,8 +162,9 @@ def _failing_sites(sites: Sequence[DeviceView], runs: Sequence[RunView]) -> set[
         failing -= trained_in.get(run.number, set())
         if run.state == "finished" and not preliminary_purpose(run):  # that may work while training fails
             failing -= set(run.hosts.values()) - run.refusals.keys()
-        if run.state in ("running", "finished"):
-            failing |= {*run.failures, *failed_in.get(run.number, ())}
+        if run.state == "running" or (run.state == "finished" and now - end_time(run) < FAILING_S):
+            crashed = failed_in.get(run.number, set()) & run.refusals.keys()
+            failing |= crashed | run.failures.keys()
     return {name for names in failing_by_owner.values() for name in names}
 
 
