@@ -17,7 +17,7 @@ from weakref import WeakSet
 
 from roleml.core.context import Context, Relationships, ambient_context
 from roleml.shared.files_in_use import is_in_use
-from roleml.shared.printable import encodable, printable, strict_json
+from roleml.shared.printable import encodable, printable, strict_json, without_surrogates
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.systemd_journal import with_priority
 from roleml.shared.tracebacks import with_frames
@@ -103,12 +103,12 @@ class _JSONFormatter(logging.Formatter):
             "logger": record.name,
             "actor": active_actor(),
             "process": record.process,
-            "message": record.getMessage(),
+            "message": without_surrogates(record.getMessage()),
         }
         if record.exc_info:
-            line["error"] = self.formatException(record.exc_info)
+            line["error"] = without_surrogates(self.formatException(record.exc_info))
         elif frames := frames_of(record):
-            line["error"] = frames.lstrip("\n")
+            line["error"] = without_surrogates(frames.lstrip("\n"))
         return strict_json(line, whole=True)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import csv
 import json
-import math
 import os
 import re
 import zlib
@@ -18,6 +17,9 @@ LONGEST_NAME, LONGEST_TITLE, LONGEST_TEXT = 500, 100, 10_000
 #: Each string in a role's result fits.
 _LONGEST_JSON_STRING = 64 << 10
 _WIDEST_COLUMN = 200
+#: Python's words for numbers that JSON lacks, with their replacements. Within a string, they stay.
+_NON_FINITE = {"NaN": "null", "Infinity": "1e999"}
+_STRING_OR_NON_FINITE = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|NaN|Infinity')
 #: The word "password" stays, since messages have it in their examples.
 _LOGIN = re.compile(r"(://[^\s:/]*):(?!password@)\S*@", re.IGNORECASE)
 _NUMBER = re.compile(r"-(\d+\.?\d*|\.\d+)(e[+-]?\d+)?")
@@ -79,28 +81,29 @@ def column_width(cells: Iterable[str]) -> int:
 
 
 def strict_json(value: object, *, indent: int | None = None, whole: bool = False) -> str:
-    """Return JSON that any parser accepts: NaN and infinity become null, and lone surrogates are escaped.
+    """Return valid JSON. NaN becomes null, and infinity becomes 1e999, which still exceeds any limit.
 
-    Values and keys without a JSON type become strings. A path keeps its surrogates, so that it still opens.
-    Huge keys and strings are shortened, unless `whole` is set.
+    Values and keys without a JSON type become strings. Unless the value must stay `whole`, huge texts are
+    shortened, and lone surrogates are escaped. A path keeps its surrogates, so that it still opens.
     """
 
     def scalar(item: object, most: int) -> object:
         if item is None or isinstance(item, int | float):
             return item
-        text = without_surrogates(item if isinstance(item, str) else str(item))
-        return text if whole else shortened(text, most)
+        text = item if isinstance(item, str) else str(item)
+        if whole or isinstance(item, os.PathLike):
+            return text
+        return shortened(without_surrogates(text), most)
 
     def convert(item: object) -> object:
         if isinstance(item, dict):
             return {scalar(key, LONGEST_NAME): convert(each) for key, each in item.items()}
         if isinstance(item, list | tuple):
             return [convert(each) for each in item]
-        if isinstance(item, float) and not math.isfinite(item):
-            return None
-        return str(item) if isinstance(item, os.PathLike) else scalar(item, _LONGEST_JSON_STRING)
+        return scalar(item, _LONGEST_JSON_STRING)
 
-    return json.dumps(convert(value), indent=indent)
+    lenient = json.dumps(convert(value), indent=indent)
+    return _STRING_OR_NON_FINITE.sub(lambda found: _NON_FINITE.get(found[0], found[0]), lenient)
 
 
 def as_cell(text: str) -> str:

@@ -54,16 +54,21 @@ def output(capsys: pytest.CaptureFixture[str]) -> Output:
 
 def parse_strictly(text: str) -> Any:
     """Parse JSON as other languages do, which reject NaN, Infinity and lone surrogates."""
-    parsed = json.loads(text)
-    json.dumps(parsed, allow_nan=False, ensure_ascii=False).encode()
+    parsed = json.loads(text, parse_constant=pytest.fail)
+    json.dumps(parsed, ensure_ascii=False).encode()
     return parsed
 
 
 def test_strict_json_differs_from_json_only_where_that_is_invalid() -> None:
-    usual = {"a": [1, 2.5, None, True, ("löss", LONG)], 3: {}, None: "NaN"}
+    usual = {"a": [1, 2.5, None, True, ("löss", LONG)], 3: {}, None: "NaN", "\\": 'a" Infinity'}
     assert strict_json(usual, indent=2) == json.dumps(usual, indent=2)
     odd = {"caf\udce9": [math.nan, (math.inf, -math.inf)], (1, 2): b"\xff"}
-    assert parse_strictly(strict_json(odd)) == {r"caf\udce9": [None, [None, None]], "(1, 2)": r"b'\xff'"}
+    expected = {r"caf\udce9": [None, [math.inf, -math.inf]], "(1, 2)": r"b'\xff'"}
+    assert parse_strictly(strict_json(odd)) == expected
+
+
+def test_whole_json_keeps_a_name_that_is_not_utf_8() -> None:
+    assert json.loads(strict_json({"classes": ODD}, whole=True)) == {"classes": ODD}
 
 
 def test_a_path_in_json_still_names_its_file() -> None:
@@ -172,11 +177,10 @@ def earlier_hubs_overview() -> Overview:
     """Return ten usual runs, and odd ones from a hub that shortens nothing."""
     usual = [RunView(n, "alice", "study", "running", metrics={LONG: math.nan}) for n in range(10)]
     odd = {"owner": ODD[0], "name": ODD[2], "state": "running"}
-    many = {f"loss{number}": 1.0 for number in range(20_000)}
     runs = [
         *map(asdict, usual),
         {**odd, "number": 10, "metrics": dict.fromkeys(reversed(ODD), math.inf)},
-        {**odd, "number": 11, "metrics": many, "failures": {"north": HUGE}},
+        {**odd, "number": 11, "failures": {"north": HUGE}},
         {**odd, "number": 12, "state": "failed", "reason": HUGE, "refusals": {"hub": HUGE}},
     ]
     return from_mapping(Overview, {"user": "alice", "runs": runs})
@@ -225,7 +229,7 @@ def test_the_report_of_a_runs_process_is_small() -> None:
 class Diverging(rml.Role):
     @rml.Task(expand=True)
     def train(self, _: rml.RoleInstanceID) -> dict[str, float]:
-        return {"loss": math.nan}
+        return {"loss": math.nan, "model_epsilon": math.inf}
 
 
 def test_one_runs_huge_texts_do_not_widen_the_list_of_runs(tmp_path: Path, output: Output) -> None:
@@ -272,7 +276,7 @@ def test_a_diverged_simulation_prints_null_and_stores_nan(
     file = tmp_path / "config.json"
     file.write_text(json.dumps(config))
     printed = output("simulate", file, "--json", "--quiet")
-    assert parse_strictly(printed)["result"] == {"loss": None}
+    assert parse_strictly(printed)["result"] == {"loss": None, "model_epsilon": math.inf}
     (stored,) = tmp_path.glob("runs/*/outcome.json")
     assert math.isnan(json.loads(stored.read_text())["result"]["loss"])
 

@@ -111,7 +111,7 @@ def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) 
     if not (in_full or as_json):
         earlier = set([run.id for run in runs if not run.is_open][:-RECENT_RUNS])
     runs = [run for run in runs if run.id not in earlier]
-    print_listing(runs, site_table(record, runs, in_full=in_full), as_json=as_json)
+    print_listing(runs, site_table(record, runs, in_full=in_full), as_json=as_json, whole=True)
     if earlier:
         say(f"add --all to see {counted(len(earlier), 'earlier run')} and all details")
     for run in runs:
@@ -167,7 +167,7 @@ def print_lines(lines: Sequence[Line], faults: Sequence[str], *, as_json: bool) 
     from roleml.hub.common.record import UNVERIFIED
     from roleml.hub.ui.record_tables import line_table
 
-    print_listing(lines, line_table(lines), as_json=as_json)
+    print_listing(lines, line_table(lines), as_json=as_json, whole=True)
     for line in lines:
         if line.event == UNVERIFIED:
             say(f"warning: {line.reason}")
@@ -216,7 +216,7 @@ def decide_or_list(folder: Path, arguments: argparse.Namespace) -> int:
     else:
         return list_site_runs(record, as_json=arguments.json, in_full=arguments.all)
     if arguments.json:
-        print(strict_json(asdict(run), indent=2))
+        print(strict_json(asdict(run), indent=2, whole=True))
     else:
         print("\n".join(site_table(record, [run])), flush=True)
     _print_next_steps(record, run)

@@ -66,9 +66,9 @@ def say(*lines: str) -> None:
         print("\n  ".join(printable(shortened(line)) for line in lines), file=sys.stderr, flush=True)
 
 
-def print_listing(entries: Sequence[Any], table: list[str], *, as_json: bool) -> None:
-    """Print dataclasses as JSON, or else the lines of their table."""
+def print_listing(entries: Sequence[Any], table: list[str], *, as_json: bool, whole: bool = False) -> None:
+    """Print dataclasses as JSON, or else the lines of their table. `strict_json` describes `whole`."""
     if as_json:
-        print(strict_json(list(map(asdict, entries)), indent=2), flush=True)
+        print(strict_json(list(map(asdict, entries)), indent=2, whole=whole), flush=True)
     else:
         print("\n".join(table), flush=True)

@@ -54,9 +54,9 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
         if run.needs_trust:
             lines.append(("known code", _earlier_trust(record, run)))
     lines += [("trusted by", run.trusted_by), ("approved by", run.approved_by)]
-    lines.append(("reason", display_reason(run.reason)))
+    lines.append(("reason", shortened(display_reason(run.reason))))
     if run.began and record.error_log_of(run).exists():
-        lines.append(("first error", first_error_in(record.error_log_of(run))))
+        lines.append(("first error", shortened(first_error_in(record.error_log_of(run)))))
         lines.append(("tracebacks", str(record.error_log_of(run))))
     # a sandbox keeps both places empty until the run writes them
     with suppress(OSError):
@@ -168,7 +168,7 @@ def site_table(record: SiteRecord, runs: Sequence[SiteRun], *, in_full: bool = F
         is_in_focus = run.is_open or (run is runs[-1] and not one_waits)
         if not (in_full or is_in_focus):
             details = [(label, text) for label, text in details if label in _OUTCOME]
-        lines += [row, *(printable(f"    {label:<12}{shortened(text)}") for label, text in details)]
+        lines += [row, *(printable(f"    {label:<12}{text}") for label, text in details)]
     return lines
 
 

@@ -25,7 +25,7 @@ from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.ui.servers import OwnerPageServer
 from roleml.shared.shell import split_command
-from tests.hub.sites import network_run, statistics, trees, write_tables
+from tests.hub.sites import network_run, schema, statistics, trees, write_tables
 from tests.hub.test_commands import ask
 from tests.proxy import serving
 
@@ -114,6 +114,18 @@ def test_the_owner_reads_model_rounds_sites_and_purpose(capsys: pytest.CaptureFi
         page = ask(pages, "")[2].decode()
     assert "unlike run 1 on the same data, this run is without west" in page
     assert "&lt;i&gt;Sepsis" in page
+
+
+@pytest.mark.parametrize("flags", [[], ["--json"]])
+def test_the_owner_reads_each_of_very_many_columns(
+    capsys: pytest.CaptureFixture[str], flags: list[str]
+) -> None:
+    names = [f"expression_of_gene_{number:03}" for number in range(700)]
+    (age,) = schema()["inputs"]
+    wide = {**schema(), "inputs": [{**age, "name": name} for name in names], "shape": [len(names)]}
+    Site(approve=True).offer(network_run(schema=wide))
+    main(["runs", "north", *flags])
+    assert set(re.findall(r"expression_of_gene_\d+", capsys.readouterr().out)) == set(names)
 
 
 @pytest.mark.parametrize("approve", [True, False])
