@@ -502,7 +502,8 @@ OF_SCIKIT_LEARN = {
 
 
 def test_the_classes_and_functions_that_the_manual_names_exist() -> None:
-    defined, seen = defined_names(), 0
+    alerts = (ROOT / "examples/prometheus/alerts.yaml").read_text(encoding="utf-8")
+    defined, seen = defined_names() | set(re.findall(r"- alert: (\w+)", alerts)), 0
     for page in [*PAGES, ROOT / "CONTRIBUTING.md"]:
         prose, *blocks = re.split(r"(```.*?```)", page.read_text(encoding="utf-8"), flags=re.DOTALL)
         prose, shown = "".join([prose, *blocks[1::2]]), set(re.findall(r"\w+", "".join(blocks[::2])))

@@ -43,7 +43,8 @@ groups:
             {{ if $labels.site }}The site {{ $labels.site }}{{ else if $labels.run }}Run {{ $labels.run }}{{ else }}The study{{ end }}
             has the problem {{ $labels.code }}.
           description: >-
-            '{{ with $labels.run }}roleml watch {{ . }}{{ else }}roleml devices --attention{{ end }}' shows the cause.
+            {{ with $labels.run }}'roleml watch {{ . }}'{{ else }}'roleml devices --attention' or 'roleml runs --broker'{{ end }}
+            shows the cause.
 
       # A paused hub answers, but none of its runs can continue. A pause outside its `hours` does not count.
       - alert: RoleMLHubPaused
@@ -74,10 +75,14 @@ groups:
           description: "'roleml devices --attention' lists the sites with problems."
 
       # If your rounds can take an hour, raise the offset. A run that logs no rounds or steps counts as stalled.
+      # No run can continue while the hub is paused.
       - alert: RoleMLRunStalled
         expr: |
           roleml_hub_run_hanging == 1
-          or roleml_hub_run_rounds_done == last_over_time(roleml_hub_run_rounds_done[1d] offset 1h)
+          or (
+            roleml_hub_run_rounds_done == last_over_time(roleml_hub_run_rounds_done[1d] offset 1h)
+            unless on (job, instance) roleml_hub_paused == 1
+          )
           or on (job, instance) roleml:held_alerts{alertname="RoleMLRunStalled"}
         for: 5m
         labels: {severity: warning}

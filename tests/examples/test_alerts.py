@@ -129,6 +129,11 @@ CASES = {
         {f"roleml_hub_run_rounds_done{{{RUN}}}": "3x9", f"roleml_hub_run_hanging{{{RUN}}}": "0 1x7 0"},
         {5: [], 6: ["Run 7 of alice makes no progress."], 9: []},
     ),
+    "a run at a hub outside its hours": (
+        "RoleMLRunStalled",
+        {f"roleml_hub_run_rounds_done{{{RUN}}}": "3x99", "roleml_hub_paused": "0x9 1x90"},
+        {99: []},
+    ),
     "a run that has ended": (
         "RoleMLRunStalled",
         {f"roleml_hub_run_rounds_done{{{RUN}}}": "0+1x9 stale"},

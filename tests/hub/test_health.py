@@ -37,6 +37,7 @@ from tests.cli.test_prometheus_hub import collected
 from tests.examples.test_alerts import check_queries
 from tests.hub.at_hub import test_role
 from tests.hub.at_hub.test_site_history import begin
+from tests.programs import ROOT
 from tests.proxy import serving
 
 pytestmark = [pytest.mark.posix, pytest.mark.extra, pytest.mark.system]
@@ -46,6 +47,7 @@ place = test_role.place
 NORTH = DeviceView("north", "free")
 AT_NORTH = {"site": "north"}
 ERROR = SiteFailure(7, 0.0, "it has no column heat")
+REFUSAL = SiteFailure(9, 0.0, "it has no data", is_refusal=True)
 MISSED = "it has not started within 60 min, since other runs come first"
 TARGET = 'job="study",instance="exporter"'
 FIRING = 'sum by (alertname) (ALERTS{alertstate="firing"})'
@@ -86,15 +88,13 @@ CASES = {
         study(state="paused", detail="a duplicate key"), AT_NORTH, True, True, "RoleMLProblem"
     ),
     "site-failing": Case(
-        study(run(failures={"north": ERROR.reason}), last_failure=ERROR),
+        study(run(failures={"north": ERROR.reason}), last_failure=replace(REFUSAL, is_resolved=True)),
         AT_NORTH,
         False,
-        True,
+        False,
         "RoleMLProblem",
     ),
-    "site-failed-or-refused": Case(
-        study(run(), last_failure=replace(ERROR, is_refusal=True)), AT_NORTH, False, True, None
-    ),
+    "unresolved-failure": Case(study(run(9), last_failure=REFUSAL), AT_NORTH, False, True, None),
     "site-not-joined": Case(Overview("carol", invited=["north"]), AT_NORTH, False, True, None),
     "model-missing": Case(
         study(models=[SiteModel("alice", "wear", 3, 5, "pending")]), AT_NORTH, False, True, None
@@ -174,6 +174,15 @@ def test_each_code_has_a_case():
 
 
 @pytest.mark.parametrize("code", CASES)
+def test_the_manual_states_the_effects_of_each_code(code):
+    page = (ROOT / "docs/deploy/monitoring.md").read_text(encoding="utf-8")
+    rows = [[cell.strip(" `") for cell in line.split("|")[1:-1]] for line in page.splitlines()]
+    (row,) = [row for row in rows if row and code in row[0].split("`, `")]
+    fails_strict, needs_attention, alert = row[2:]
+    assert (fails_strict == "yes", needs_attention == "yes", alert or None) == CASES[code][2:5]
+
+
+@pytest.mark.parametrize("code", CASES)
 def test_the_commands_the_metric_and_the_alert_agree(tmp_path, verdicts, code):
     case = CASES[code]
     overview = at_present(case.overview)
@@ -246,7 +255,6 @@ def test_frequent_failed_scrapes_do_not_keep_an_alert_from_firing(tmp_path):
 
 
 FAILED = run(failures={"north": ERROR.reason})
-REFUSAL = SiteFailure(9, 0.0, "it has no data", is_refusal=True)
 
 
 @pytest.mark.parametrize(
@@ -263,6 +271,7 @@ REFUSAL = SiteFailure(9, 0.0, "it has no data", is_refusal=True)
         (study(FAILED, run(8, hosts={}), last_failure=REFUSAL, last_trained=SiteTraining(8, 0.0)), False),
         (study(replace(FAILED, state="failed"), last_failure=ERROR), False),
         (study(replace(FAILED, state="stopped"), last_failure=ERROR), False),
+        (study(replace(FAILED, state="stopped", present=2), last_failure=ERROR), True),
         (study(run(), last_failure=ERROR), False),  # it has recovered during the run
         (study(replace(FAILED, ended=-6 * 86400), last_failure=ERROR), True),
         (study(replace(FAILED, ended=-8 * 86400), last_failure=ERROR), False),
@@ -276,9 +285,10 @@ REFUSAL = SiteFailure(9, 0.0, "it has no data", is_refusal=True)
         (study(last_failure=ERROR), False),
     ],
 )
-def test_a_site_is_failing_until_it_works_for_the_same_user(overview, is_failing):
-    (code,) = [problem.code for problem in hub_problems(overview, {}, 0.0) if problem.site]
-    assert code is (Code.SITE_FAILING if is_failing else Code.SITE_FAILED_OR_REFUSED)
+def test_a_site_is_failing_until_it_recovers_for_the_same_user(overview, is_failing):
+    codes = {problem.code for problem in hub_problems(overview, {}, 0.0) if problem.site}
+    assert codes - {Code.SITE_FAILING} == {Code.UNRESOLVED_FAILURE}
+    assert (Code.SITE_FAILING in codes) == is_failing
 
 
 def problems_seen_by(user):
@@ -292,7 +302,7 @@ def test_only_its_submitter_and_an_admin_learn_that_a_site_has_failed_in_a_finis
     wait_until(lambda: place.alice.view(1).state == "finished")
     place.restart()
     place.check_in(place.north)
-    expected = [({"code": "site-failing", "site": "north"}, 2)]
+    expected = [({"code": "site-failing", **AT_NORTH}, 2), ({"code": "unresolved-failure", **AT_NORTH}, 1)]
     assert [problems_seen_by(user) for user in (place.alice, place.carol, place.bob)] == [
         expected,
         expected,

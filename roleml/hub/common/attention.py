@@ -13,7 +13,7 @@ from roleml.shared.units import counted
 MOST_PROBLEMS = 5
 #: The kinds of problems in the order of a summary: the words for the rarer problems of each, and its codes.
 _KINDS = {
-    "other failures or refusals": (Code.SITE_FAILING, Code.SITE_FAILED_OR_REFUSED),
+    "other failures or refusals": (Code.UNRESOLVED_FAILURE,),
     "other reasons for a missing model": (Code.MODEL_MISSING,),
     "other problems with their data": (Code.DATA_PROBLEM,),
     "paused for other reasons": (Code.SITE_PAUSED,),

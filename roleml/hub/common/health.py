@@ -47,9 +47,9 @@ class Code(Enum):
     SITE_OFFLINE = "site-offline", Effect.STRICT | Effect.ATTENTION | Effect.ALERT
     SITE_PAUSED = "site-paused", Effect.STRICT | Effect.ATTENTION | Effect.ALERT
     #: Runs go on without the site's work, so no other alert tells of its failure.
-    SITE_FAILING = "site-failing", Effect.ATTENTION | Effect.ALERT
-    #: any other failure or refusal that is not resolved
-    SITE_FAILED_OR_REFUSED = "site-failed-or-refused", Effect.ATTENTION
+    SITE_FAILING = "site-failing", Effect.ALERT
+    #: see `SiteFailure.is_resolved`
+    UNRESOLVED_FAILURE = "unresolved-failure", Effect.ATTENTION
     SITE_NOT_JOINED = "site-not-joined", Effect.ATTENTION
     MODEL_MISSING = "model-missing", Effect.ATTENTION
     DATA_PROBLEM = "data-problem", Effect.ATTENTION
@@ -79,25 +79,23 @@ def hub_problems(overview: Overview, certificates: Mapping[str, float], now: flo
     problems = [problem for run in overview.runs for problem in _run_problems(run, now)]
     if _is_fault(overview.paused):
         problems.append(Problem(Code.HUB_PAUSED, f"paused: {overview.paused}"))
-    failing = _failing_sites(overview.devices, overview.runs, now)
-    for site in overview.all_devices:
-        problems += site_problems(site, is_failing=site.name in failing)
+    problems += _failing_sites(overview.devices, overview.runs, now)
+    problems += [problem for site in overview.all_devices for problem in site_problems(site)]
     if certificate_warnings(certificates):
         problems.append(Problem(Code.CERTIFICATE_EXPIRING, "a certificate expires soon"))
     return problems
 
 
-def site_problems(site: DeviceView, *, is_failing: bool = False) -> Iterator[Problem]:
-    """Yield the problems of a site. Only the runs tell whether it `is_failing`: see `Code.SITE_FAILING`."""
+def site_problems(site: DeviceView) -> Iterator[Problem]:
+    """Yield the problems in a site's own state. They include all that need attention."""
 
     def problem(code: Code, text: str) -> Problem:
         return Problem(code, text, site.name)
 
     failure = site.last_failure
     if failure is not None and not failure.is_resolved:
-        code = Code.SITE_FAILING if is_failing else Code.SITE_FAILED_OR_REFUSED
         verb = "refused" if failure.is_refusal else "failed in"
-        yield problem(code, f"{verb} run {failure.run}: {failure_cause(failure)}")
+        yield problem(Code.UNRESOLVED_FAILURE, f"{verb} run {failure.run}: {failure_cause(failure)}")
     for model in site.models:
         if model.problem:
             text = f"is missing '{model.owner}/{model.name}' from run {model.offered}: {model.problem}"
@@ -146,33 +144,47 @@ def _is_fault(pause: str) -> bool:
     return bool(pause) and not pause.startswith(OUTSIDE_HOURS)
 
 
-def _failing_sites(sites: Sequence[DeviceView], runs: Sequence[RunView], now: float) -> set[str]:
-    """Return the sites that have failed in a run that went on, and have not worked for its submitter since.
+def _failing_sites(sites: Sequence[DeviceView], runs: Sequence[RunView], now: float) -> Iterator[Problem]:
+    """Yield each site that has failed in a run that went on, and has not recovered for its submitter.
 
-    A run that has failed has its own alert. Whoever has stopped a run knows about it.
+    The problem has no run, so that the next failure does not begin a new alert.
     """
-    failed_in = _sites_by_failed_run(sites)
-    trained_in: dict[int, set[str]] = {}
-    for site in sites:
-        if site.last_trained is not None:
-            trained_in.setdefault(site.last_trained.run, set()).add(site.name)
-    failing_by_owner: dict[str, set[str]] = {}
+    by_name = {site.name: site for site in sites if not _has_trained_since_failure(site)}
+    last_failed: dict[tuple[str, str], RunView] = {}  # by site and submitter
     for run in sorted(runs, key=lambda each: each.number):
-        failing = failing_by_owner.setdefault(run.owner, set())
-        failing -= trained_in.get(run.number, set())
-        if run.state == "finished" and not preliminary_purpose(run):  # that may work while training fails
-            failing -= set(run.hosts.values()) - run.refusals.keys()
-        if run.state == "running" or (run.state == "finished" and now - end_time(run) < FAILING_S):
-            crashed = failed_in.get(run.number, set()) & run.refusals.keys()
-            failing |= crashed | run.failures.keys()
-    return {name for names in failing_by_owner.values() for name in names}
+        # a preliminary run may work at a site whose training fails
+        proves_recovery = run.state == "finished" and not preliminary_purpose(run)
+        for name in by_name.keys() & {*run.hosts.values(), *run.failures, *run.refusals}:
+            has_failed = _has_failed_in(by_name[name], run)
+            if has_failed and _went_on(run):
+                last_failed[name, run.owner] = run
+            elif proves_recovery and name not in run.refusals:
+                last_failed.pop((name, run.owner), None)
+    owners = {run.number: run.owner for run in runs}
+    for (name, owner), run in last_failed.items():
+        trained = by_name[name].last_trained
+        has_recovered = trained and trained.run > run.number and owners.get(trained.run) == owner
+        is_current = run.state == "running" or now - end_time(run) < FAILING_S
+        if is_current and not has_recovered:
+            yield Problem(Code.SITE_FAILING, f"has failed in run {run.number}, which went on", name)
 
 
-def _sites_by_failed_run(sites: Sequence[DeviceView]) -> dict[int, set[str]]:
-    """Return the sites by the run of their last error. A refusal or a time limit is the owner's choice."""
-    found: dict[int, set[str]] = {}
-    for site in sites:
-        failure = site.last_failure
-        if failure is not None and not failure.is_refusal and not failure.reason.startswith(TIME_IS_UP):
-            found.setdefault(failure.run, set()).add(site.name)
-    return found
+def _went_on(run: RunView) -> bool:
+    """Return True if a run has worked at other sites. A run that has failed has its own alert."""
+    return run.state in ("running", "finished") or (run.state == "stopped" and run.present > 0)
+
+
+def _has_failed_in(site: DeviceView, run: RunView) -> bool:
+    """Return True if a site has failed in every round, or crashed. A time limit is its owner's choice."""
+    if site.name in run.failures:
+        return True
+    failure = site.last_failure
+    if failure is None or failure.is_refusal or failure.reason.startswith(TIME_IS_UP):
+        return False
+    return failure.run == run.number and site.name in run.refusals
+
+
+def _has_trained_since_failure(site: DeviceView) -> bool:
+    """Return True if an update has resolved a site's last failure. A refusal is resolved without one."""
+    failure = site.last_failure
+    return failure is not None and failure.is_resolved and not failure.is_refusal
