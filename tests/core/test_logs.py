@@ -12,7 +12,14 @@ from typing import Any
 
 import pytest
 
-from roleml.core.logs import DISABLED, MOST_FILES, configure_logging, end_failed_start, parse_level
+from roleml.core.logs import (
+    DISABLED,
+    MOST_FILES,
+    _JSONFormatter,
+    configure_logging,
+    end_failed_start,
+    parse_level,
+)
 
 logger = logging.getLogger("roleml.test")
 
@@ -123,10 +130,10 @@ def test_an_actor_that_is_built_again_closes_its_file(tmp_path: Path) -> None:
     ]
 
 
-def test_the_json_format_escapes_a_file_name_that_is_not_utf_8(capsys: pytest.CaptureFixture[str]) -> None:
-    configure_logging("a", log_format="json")
-    logger.info("reading %s", "caf\udce9.csv")
-    assert json.loads(capsys.readouterr().out)["message"] == r"reading caf\udce9.csv"
+def test_the_json_format_escapes_a_file_name_that_is_not_utf_8() -> None:
+    # The record is not logged, since pytest's workers cannot send such a text in their reports.
+    record = logging.makeLogRecord({"msg": "reading %s", "args": ("caf\udce9.csv",)})
+    assert json.loads(_JSONFormatter().format(record))["message"] == r"reading caf\udce9.csv"
 
 
 def test_the_json_format_has_one_object_per_line(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
