@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import re
@@ -17,7 +18,7 @@ from weakref import WeakSet
 
 from roleml.core.context import Context, Relationships, ambient_context
 from roleml.shared.files_in_use import is_in_use
-from roleml.shared.printable import encodable, printable, strict_json, without_surrogates
+from roleml.shared.printable import encodable, printable, without_surrogates
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.systemd_journal import with_priority
 from roleml.shared.tracebacks import with_frames
@@ -109,7 +110,7 @@ class _JSONFormatter(logging.Formatter):
             line["error"] = without_surrogates(self.formatException(record.exc_info))
         elif frames := frames_of(record):
             line["error"] = without_surrogates(frames.lstrip("\n"))
-        return strict_json(line, whole=True)
+        return json.dumps(line, default=str)
 
 
 def level_of_line(line: str) -> int | None:

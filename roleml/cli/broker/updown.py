@@ -33,7 +33,6 @@ from roleml.messaging.rabbitmq.private.container import IMAGE, ContainerBroker
 from roleml.messaging.rabbitmq.private.endpoint import Endpoint
 from roleml.messaging.rabbitmq.private.server import Server
 from roleml.shared.posix import require_posix
-from roleml.shared.printable import strict_json
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
 
@@ -287,7 +286,7 @@ def down(arguments: argparse.Namespace) -> int:
         container.delete()
         broker.delete()
     if arguments.json:
-        print(strict_json({"stopped": stopped, "folder": broker.folder, "deleted": arguments.delete}))
+        print(json.dumps({"stopped": stopped, "folder": str(broker.folder), "deleted": arguments.delete}))
     elif stopped:
         kept = "deleted its data" if arguments.delete else f"kept its data in {broker.folder}"
         print(f"stopped; {kept}")
@@ -301,9 +300,8 @@ def down(arguments: argparse.Namespace) -> int:
 def show(arguments: argparse.Namespace, running: Running, how: str) -> None:
     """Print how to reach the broker, as text or as JSON."""
     if arguments.json:
-        shown = {"url": running.url, "management": running.management, "folder": Path(running.folder)}
-        pids = list(running.processes.values())
-        print(strict_json({**shown, "pids": pids, "container": running.container}))
+        shown = {"url": running.url, "management": running.management, "folder": running.folder}
+        print(json.dumps({**shown, "pids": list(running.processes.values()), "container": running.container}))
         return
     export = f"export ROLEML_BROKER='{running.url}'"
     if arguments.shell:
