@@ -83,8 +83,8 @@ class Bookkeeper:
                 schedule.end(ticket, "failed", "the hub has lost its settings", now)
             elif ticket.hosts and not self._hub.folder_of(ticket.number).exists():
                 ticket.begin_again()
-        for ticket in schedule.open:
-            if ticket.actors and not ticket.summing_actors:  # 1.4.0 has not stored them
+            # Only the placement needs these actors, which 1.4.0 has not stored.
+            if ticket.state == "queued" and ticket.actors and not ticket.summing_actors:
                 with suppress(ValueError):  # each machine refuses such a run, and says why
                     study = Submission.unpack(submissions[ticket.digest]).study
                     ticket.summing_actors = summing_actors(study)
