@@ -102,7 +102,7 @@ groups:
           description: "'roleml watch {{ $labels.run }}' shows the reason."
 
       # These are the limits of `roleml status --strict`. A new authority takes longer, since each site needs it. The exporter
-      # reads certificates even while the hub is offline, so these alerts are held only if it does not.
+      # reads certificates even while the hub is offline, so an alert is held only while its metric is missing.
       - alert: RoleMLCertificateExpiring
         expr: |
           roleml_certificate_remaining_seconds < 14 * 86400

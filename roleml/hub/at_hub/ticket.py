@@ -93,7 +93,7 @@ class Ticket:
     moves: dict[str, int] = field(default_factory=dict)
     #: the sites that an elastic run has replaced after their refusal or error, each with that text
     dismissed: dict[str, str] = field(default_factory=dict)
-    #: those of the `actors` that answer in secure sums
+    #: the `actors` that answer in secure sums
     summing_actors: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:

@@ -136,6 +136,6 @@ def _public(private: bytes) -> bytes:
 
 
 def _key_name(client: str, hosts: Mapping[str, str] | None) -> str:
-    """Return the name of a client's key: that of its site in `hosts`, or else that of its actor."""
+    """Return the name of a client's key: its site's name if `hosts` has one, or else its actor's name."""
     actor = client.partition("/")[0]
     return (hosts or {}).get(actor, actor)
