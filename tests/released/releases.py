@@ -29,6 +29,7 @@ RELEASES = (
     "5f2fac48",
     "701e8d16",
     "de07fb43",
+    "155d7468",
 )
 LAST_RELEASE = RELEASES[-1]
 

@@ -100,6 +100,7 @@ OPENED = [
     ("701e8d1", "predictors continued exports reports listing delivered"),
     ("de07fb4", "marked registered failures"),
     ("de07fb4", "predictors pickles export keras reports delivered"),
+    ("155d746", "results paused sweep module conductor delivered"),
 ]
 OPENED_WITH_SECRETS = [
     ("5c1518a", "keys hub"),
@@ -110,6 +111,7 @@ OPENED_WITH_SECRETS = [
     ("5f2fac4", "audit_logs hub"),
     ("701e8d1", "audit_logs hub"),
     ("de07fb4", "hub"),
+    ("155d746", "audits hub"),
 ]
 
 
