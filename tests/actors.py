@@ -8,14 +8,12 @@ import time
 import uuid
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from roleml.core.actor.actor import Actor, BaseActor
 from roleml.core.context import ActorProfile, Context, RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, Service
-
-T = TypeVar("T")
 
 DEADLINE_S = 300.0
 
@@ -30,7 +28,7 @@ def wait_until(condition: Callable[[], Any], deadline_s: float = DEADLINE_S) -> 
         threading.Event().wait(min(0.002 + waited_s / 20, 0.05))
 
 
-def in_thread(func: Callable[..., T], *args: Any, **kwargs: Any) -> Future[T]:
+def in_thread[T](func: Callable[..., T], *args: Any, **kwargs: Any) -> Future[T]:
     """Call a function in a new thread, and return its future. Get its outcome by ``result(DEADLINE_S)``."""
     future: Future[T] = Future()
 

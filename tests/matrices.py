@@ -22,11 +22,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence, Set
-from typing import TypeVar
 
 import pytest
-
-Row = TypeVar("Row")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -35,7 +32,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "each_value(*names): rows without a new value get the mark `long`")
 
 
-def with_each_value(rows: Sequence[Row], values_of: Callable[[Row], Set]) -> list[Row]:
+def with_each_value[Row](rows: Sequence[Row], values_of: Callable[[Row], Set]) -> list[Row]:
     """Return a few of the rows, which together have all values that any row has."""
     missing = set().union(*map(values_of, rows))
     chosen = []

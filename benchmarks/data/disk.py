@@ -136,7 +136,7 @@ def scans(program: str, count: int) -> list[float]:
 
     def train(side: int, count: int) -> None:
         ends = [round(count * share) for share in (0, 0.35, 0.7, 0.8, 1)]
-        parts = map(range, ends, ends[1:])
+        parts = map(range, ends, ends[1:], strict=False)
         loaders = [DataLoader(Items(numbers, partial(read, side)), 2) for numbers in parts]
         PROGRAMS[program](nn.Conv3d(1, 2, 1), loaders, 1)
 

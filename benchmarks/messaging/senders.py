@@ -20,7 +20,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -30,8 +30,6 @@ from benchmarks.messaging.broker import open_url
 from benchmarks.messaging.raw_pika import DEADLINE_S
 from benchmarks.messaging.runtime_broker import ROLE, Receiver, Runtime, actor
 from benchmarks.rows import Row, at_most, report, write
-
-R = TypeVar("R", bound=rml.Role)
 
 SLOTS = 2
 #: the slots at the one worker process that is compared with Celery's
@@ -70,7 +68,7 @@ def _require_echo(results: list[int]) -> None:
         raise RuntimeError("the results of the jobs are wrong")
 
 
-def _start(stack: ExitStack, url: str, role: R, members: Sequence[rml.RoleInstanceID] = ()) -> R:
+def _start[R: rml.Role](stack: ExitStack, url: str, role: R, members: Sequence[rml.RoleInstanceID] = ()) -> R:
     host = actor(f"bench-{uuid.uuid4().hex[:12]}", url)
     stack.callback(host.stop)
     if members:

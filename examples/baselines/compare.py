@@ -278,7 +278,7 @@ def digest_of_code(*names: Any) -> str:
         if re.fullmatch(r"\w+(\.\w+)+", str(name)):
             try:
                 found = class_named(name)
-            except (ImportError, AttributeError):  # the run reports it
+            except ImportError, AttributeError:  # the run reports it
                 continue
             modules |= {getattr(each, "__module__", "") for each in getattr(found, "__mro__", [found])}
     digest = hashlib.sha256()

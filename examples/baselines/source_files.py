@@ -31,7 +31,7 @@ def source_files(modules: Iterable[str]) -> list[Path]:
 def spec_of(module: str) -> ModuleSpec | None:
     try:
         return importlib.util.find_spec(module)
-    except (ImportError, ValueError):  # an optional package, or a name within a module
+    except ImportError, ValueError:  # an optional package, or a name within a module
         return None
 
 

@@ -8,7 +8,6 @@ import signal
 import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from typing import TypeVar
 
 from roleml.cli.launch import chosen_broker
 from roleml.core.actor.actor import BaseActor
@@ -26,8 +25,6 @@ from roleml.shared.usage import CommandError
 ROLE = OBSERVER_ROLE
 #: The time for the holder of a name to tell whether it is an observer.
 OWNER_S = 2.0
-
-T = TypeVar("T")
 
 
 class Observer(Role):
@@ -67,7 +64,7 @@ def observing(
         yield actor
 
 
-def under_name(name: str, connect: Callable[[str], T]) -> T:
+def under_name[T](name: str, connect: Callable[[str], T]) -> T:
     """Connect as ``name``, or as a session of it if the name is in use. Call `check_owner` next.
 
     The name itself comes first, since actors of earlier versions do not know sessions.

@@ -12,14 +12,12 @@ from concurrent.futures import CancelledError
 from contextlib import ContextDecorator
 from functools import wraps
 from types import TracebackType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from roleml.core.logs import warn_once
 from roleml.shared.errors import RoleMLError
 
 logger = logging.getLogger("roleml.checks")
-
-Search = TypeVar("Search", bound=Callable[..., Iterable[Any]])
 
 
 class OptionalSearch(ContextDecorator):
@@ -48,7 +46,7 @@ class OptionalSearch(ContextDecorator):
         return True
 
 
-def advisory(subject: str) -> Callable[[Search], Search]:
+def advisory[Search: Callable[..., Iterable[Any]]](subject: str) -> Callable[[Search], Search]:
     """Run a function that yields notes or warnings, or returns a list of them, as an `OptionalSearch`.
 
     After a failure, a generator ends early, and the list is empty.

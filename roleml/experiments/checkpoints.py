@@ -176,7 +176,7 @@ class StartingPoint:
             decided = continued_reading(self._decisions, reading, passes_before=passes_before)
         except ValueError as error:
             raise cannot_continue(self.folder, str(error)) from error
-        except (OSError, TypeError, ImportError):  # the actors may have other folders, or report the error
+        except OSError, TypeError, ImportError:  # the actors may have other folders, or report the error
             return experiment
         if decided.keys() == reading.keys():
             return experiment

@@ -97,7 +97,7 @@ def first_data(experiment: Experiment) -> list[Data]:
         return []
     try:
         return data_of(experiment, most=3)
-    except (OSError, ValueError, TypeError, ImportError):
+    except OSError, ValueError, TypeError, ImportError:
         return []  # the role reports the error with its position, and other clients may have their data
 
 

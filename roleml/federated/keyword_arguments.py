@@ -6,15 +6,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Literal, Protocol, SupportsFloat, SupportsIndex, TypeAlias, TypedDict
+from typing import Any, Literal, Protocol, SupportsFloat, SupportsIndex, TypedDict
 
 from roleml.library.algorithms import Algorithm
 from roleml.library.architectures import Architecture
 
-FilePath: TypeAlias = str | os.PathLike[str]
+type FilePath = str | os.PathLike[str]
 # the protocols admit NumPy's numbers
-Integer: TypeAlias = int | SupportsIndex
-Number: TypeAlias = float | SupportsFloat
+type Integer = int | SupportsIndex
+type Number = float | SupportsFloat
 
 
 class TorchDevice(Protocol):

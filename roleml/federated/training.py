@@ -37,7 +37,7 @@ from roleml.simulation import Experiment, Outcome, run
 from roleml.simulation.front_end import FrontEnd
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack  # type checkers bring it along; `typing` has it from Python 3.11 on
+    from typing import Unpack  # type checkers bring it along; `typing` has it from Python 3.11 on
 
     from roleml.federated.on_sites import HubCall
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import StrEnum
 
 from roleml.shared.units import some_of
 
@@ -20,7 +20,7 @@ UNVERIFIED_KEYS_LIMIT = (
 )
 
 
-class CaveatKind(str, Enum):
+class CaveatKind(StrEnum):
     """The kinds of caveats. Runs store these values, so none of them may change."""
 
     RARE_ROWS_LEFT_OUT = "rare-rows-left-out"
@@ -69,7 +69,7 @@ class CaveatKind(str, Enum):
     FLAGS_MAY_BE_TOO_FEW = "flags-may-be-too-few"
 
 
-class SiteAbsence(str, Enum):
+class SiteAbsence(StrEnum):
     """The reasons why a run at a hub is without a site. Runs store these values in `Caveat.names`."""
 
     OFFLINE = "offline"

@@ -12,7 +12,7 @@ import logging
 import threading
 from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
@@ -33,8 +33,6 @@ from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
 from roleml.shared.forks import call_in_forks, renew_locks
 
 logger = logging.getLogger("roleml.messaging")
-
-Key = TypeVar("Key", bound=Hashable)
 
 
 def copy_for_delivery(body: Body) -> Body:
@@ -157,7 +155,7 @@ class EmbeddedBroker:
         return self._members.get(member.name, member) is not member
 
     @staticmethod
-    def _drop(table: dict[Key, dict[str, Any]], key: Key, name: str) -> None:
+    def _drop[Key: Hashable](table: dict[Key, dict[str, Any]], key: Key, name: str) -> None:
         members = table.get(key, {})
         members.pop(name, None)
         if not members:

@@ -31,7 +31,8 @@ class BaselineTable:
             rows[most + 1 : -1] = [[f"{omitted} more", *[""] * (len(self.heads) - 1)]]
         name_width, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
         return [
-            "  ".join([row[0].ljust(name_width), *map(str.rjust, row[1:], widths)]).rstrip() for row in rows
+            "  ".join([row[0].ljust(name_width), *map(str.rjust, row[1:], widths, strict=False)]).rstrip()
+            for row in rows
         ]
 
 

@@ -162,7 +162,7 @@ def _default_arguments(target: Any) -> dict[str, Any]:
     for owner in target.__mro__ if inspect.isclass(target) else [target]:
         try:
             parameters = signature_of(owner).parameters.values()
-        except (TypeError, ValueError):  # it is not written in Python
+        except TypeError, ValueError:  # it is not written in Python
             break
         defaults = {
             parameter.name: parameter.default

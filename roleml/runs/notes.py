@@ -102,6 +102,6 @@ def _classes_of_model(folder: Path) -> list[str]:
     """Return the class names in a run's `predictor.json`, or none if it is missing or damaged."""
     try:
         description = json.loads((folder / PREDICTOR).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
     return list(value_at(description, "schema", "classes") or ())

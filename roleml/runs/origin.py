@@ -120,6 +120,6 @@ def _run_git(folder: str, *arguments: str) -> str | None:
     command = ["git", "--no-optional-locks", "-C", folder, *arguments]
     try:
         process = subprocess.run(command, input=b"", capture_output=True, check=True, timeout=_GIT_TIMEOUT_S)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     return process.stdout.decode(errors="replace").strip()

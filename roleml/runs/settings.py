@@ -195,7 +195,7 @@ def unset_arguments(
             continue
         try:
             parameters = signature_of(load_definition(given)).parameters.values()
-        except (TypeError, ValueError, ImportError, AttributeError):
+        except TypeError, ValueError, ImportError, AttributeError:
             continue  # the run, or `roleml check`, will report the error
         key = _ARGUMENT_KEYS[_is_element(setting.path)]
         place = Setting((*setting.names, key, argument), (*setting.path, key, argument), None)

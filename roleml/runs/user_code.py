@@ -147,7 +147,7 @@ def _find_import_roots(package: str) -> list[Path]:
     """Return the folders from which Python would import a top-level module, except for site-packages."""
     try:
         spec = find_spec(package) if package.isidentifier() else None
-    except (ImportError, ValueError):  # a module without a file
+    except ImportError, ValueError:  # a module without a file
         return []
     if spec is None:
         return []

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar, cast, overload
-
-T = TypeVar("T")
+from typing import Any, cast, overload
 
 
-class Added(Generic[T]):
+class Added[T]:
     """A public attribute whose name a subclass may already use for something else.
 
     The library keeps its value apart, with `put` and `of`. Reading the attribute gives that value, unless the

@@ -12,7 +12,7 @@ _LARGEST_REUSED_BYTES = 16 * 2**20
 
 try:
     _malloc_trim: Callable[[int], object] | None = ctypes.CDLL(None).malloc_trim
-except (AttributeError, TypeError, OSError):
+except AttributeError, TypeError, OSError:
     _malloc_trim = None
 
 

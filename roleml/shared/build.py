@@ -67,5 +67,5 @@ def _commit_of_checkout(folder: Path) -> str:
     command = ["git", "-C", str(folder), "rev-parse", "HEAD"]
     try:
         return subprocess.run(command, capture_output=True, timeout=10, check=True).stdout.decode().strip()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import re
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,7 +31,7 @@ class Certificate(NamedTuple):
         _, _, issuer, validity, subject, *_ = [value for tag, value in _values(signed) if tag != _VERSION]
         _, (tag, end) = _values(validity)
         century = "" if tag != _UTC_TIME else "20" if end < b"50" else "19"
-        date = datetime.strptime(century + end.decode(), "%Y%m%d%H%M%SZ").replace(tzinfo=timezone.utc)
+        date = datetime.strptime(century + end.decode(), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC)
         return Certificate(subject, issuer, date.timestamp(), _KEY_USAGE in _extension_ids(signed))
 
 
@@ -39,7 +39,7 @@ def certificates_in(file: str | None) -> list[Certificate]:
     """Return the certificates in a PEM file, or none if it cannot be read. A connection reports that."""
     try:
         return parse_certificates(Path(file).read_bytes()) if file else []
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 

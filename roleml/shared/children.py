@@ -355,7 +355,7 @@ def _read(child: Child, ready: Collection[object]) -> None:
 def _read_output(pipe: Connection, on_output: Output) -> bool:
     try:
         data = pipe.recv_bytes() if sys.platform == "win32" else os.read(pipe.fileno(), CHUNK_BYTES)
-    except (EOFError, BrokenPipeError):
+    except EOFError, BrokenPipeError:
         return False
     if data:
         on_output(data)
@@ -365,7 +365,7 @@ def _read_output(pipe: Connection, on_output: Output) -> bool:
 def _read_message(pipe: Connection, on_message: Callable[[Any], object]) -> bool:
     try:
         message = pipe.recv()
-    except (EOFError, OSError):
+    except EOFError, OSError:
         return False
     on_message(message)
     return True

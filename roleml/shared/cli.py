@@ -234,7 +234,7 @@ class RuntimeCLI(Runnable):
         """Yield the lines of standard input, each after a prompt."""
         try:
             descriptor = sys.stdin.fileno()
-        except (OSError, ValueError, io.UnsupportedOperation):
+        except OSError, ValueError, io.UnsupportedOperation:
             yield from self._prompted(sys.stdin)
             return
         encoding = sys.stdin.encoding or "utf-8"
@@ -327,7 +327,7 @@ def _parameters(func: Callable[..., Any]) -> Sequence[inspect.Parameter]:
     """Return the parameters of a function, with resolved type annotations."""
     try:
         hints: Mapping[str, Any] = typing.get_type_hints(func)  # noqa: TID251
-    except (NameError, AttributeError, TypeError):  # names that exist for type checkers only
+    except NameError, AttributeError, TypeError:  # names that exist for type checkers only
         hints = {}
     parameters = [
         each.replace(annotation=hints.get(each.name, each.annotation))

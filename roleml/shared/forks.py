@@ -27,15 +27,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from types import FrameType
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 #: The advice for code that uses its parent's actor in a forked child.
 REMEDY = "do that in the parent, for example with num_workers=0, or build a new actor in the child"
 #: The number of different warnings that the children of one process remember together.
 _MOST_WARNINGS = 1024
-
-
-T = TypeVar("T")
 
 
 class _File(Protocol):
@@ -61,7 +58,7 @@ def call_in_forks(function: Callable[[], object]) -> None:
         os.register_at_fork(after_in_child=function)
 
 
-def reset_in_forks(owner: T, reset: Callable[[T], object]) -> None:
+def reset_in_forks[T](owner: T, reset: Callable[[T], object]) -> None:
     """Call `reset(owner)` at the start of each forked child, as long as the owner exists."""
     _resets.setdefault(reset, weakref.WeakValueDictionary())[id(owner)] = owner
 

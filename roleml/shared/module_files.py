@@ -96,7 +96,7 @@ def imports_of(file: str) -> tuple[str, ...]:
 def _imports_in(source: bytes) -> tuple[str, ...]:
     try:
         tree = ast.parse(source)
-    except (SyntaxError, ValueError):  # the import will raise it
+    except SyntaxError, ValueError:  # the import will raise it
         return ()
     names = []
     for node in walk_statements(tree):

@@ -186,7 +186,7 @@ def _evaluate_annotation(annotation: Any, owner: type) -> Any:
     module_names = getattr(sys.modules.get(owner.__module__), "__dict__", {})
     try:
         return evaluate_annotation(annotation, {**vars(owner), **module_names})
-    except (NameError, AttributeError, TypeError, SyntaxError):
+    except NameError, AttributeError, TypeError, SyntaxError:
         # a script's class that was pickled for another process does not find the script's imports there
         is_at_home = owner.__qualname__.partition(".")[0] in module_names
         if is_at_home and "Option(" in annotation:

@@ -41,7 +41,7 @@ def streams_are_merged() -> bool:
         return True
     try:
         out, err = (os.fstat(stream.fileno()) for stream in (sys.stdout, sys.stderr))
-    except (OSError, ValueError):  # a stream without a file
+    except OSError, ValueError:  # a stream without a file
         return False
     return bool(out.st_ino) and os.path.samestat(out, err)  # the pipes of Windows have no identity
 

@@ -9,18 +9,14 @@ import contextvars
 from collections import deque
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
-from typing import ParamSpec, TypeVar
 
 from roleml.shared.executors import shared_pool
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 #: The most threads that one call of `for_each_overlapping` uses.
 MOST_THREADS = 16
 
 
-def in_background(function: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> Future[T]:
+def in_background[**P, T](function: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> Future[T]:
     """Begin a call in a thread of the shared pool, with the caller's context variables."""
     future = Future[T]()
     context = contextvars.copy_context()
@@ -35,7 +31,7 @@ def in_background(function: Callable[P, T], *arguments: P.args, **options: P.kwa
     return future
 
 
-def for_each_overlapping(function: Callable[[T], object], items: Iterable[T]) -> None:
+def for_each_overlapping[T](function: Callable[[T], object], items: Iterable[T]) -> None:
     """Call a function with each item, several at a time. An error is raised when no call runs any more."""
     waiting = deque(items)
 

@@ -8,35 +8,28 @@ here give strings in that case, just as `from __future__ import annotations` wou
 from __future__ import annotations
 
 import inspect
-import sys
 import traceback
+from annotationlib import Format
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import SimpleNamespace
 from typing import Any, get_type_hints
-
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
 
 
 def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
     """Return the signature of a callable, like `inspect.signature`, whatever its annotations name."""
     try:
         return inspect.signature(function, follow_wrapped=follow_wrapped)
-    except Exception:  # an annotation may be any expression
-        if sys.version_info >= (3, 14):
-            return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.STRING)
-        raise
+    except Exception:  # noqa: BLE001  # an annotation may be any expression
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.STRING)
 
 
 def annotations_of(cls: type) -> dict[str, Any]:
     """Return the annotations in the body of a class, without those of its bases, whatever they name."""
     try:
         return inspect.get_annotations(cls)
-    except Exception:  # an annotation may be any expression
-        if sys.version_info >= (3, 14):
-            return inspect.get_annotations(cls, format=Format.STRING)
-        raise
+    except Exception:  # noqa: BLE001  # an annotation may be any expression
+        return inspect.get_annotations(cls, format=Format.STRING)
 
 
 def functions_of(cls: Any) -> dict[str, Callable[..., Any]]:

@@ -26,6 +26,6 @@ def _is_journal(stream: TextIO) -> bool:
         return False
     try:
         status = os.fstat(stream.fileno())
-    except (AttributeError, OSError, ValueError):  # it is not a file
+    except AttributeError, OSError, ValueError:  # it is not a file
         return False
     return journal == f"{status.st_dev}:{status.st_ino}"

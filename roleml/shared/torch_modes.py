@@ -41,7 +41,7 @@ def autocast_dtypes(torch: Any) -> dict[str, Any]:
     for device, dtype in AUTOCAST_DTYPES.items():
         try:
             torch.is_autocast_enabled(device)
-        except (RuntimeError, TypeError):  # 2.4 lacks mps, and earlier versions take no device
+        except RuntimeError, TypeError:  # 2.4 lacks mps, and earlier versions take no device
             continue
         dtypes[device] = getattr(torch, dtype)
     return dtypes
@@ -64,7 +64,7 @@ def _default_device(torch: Any) -> Any:
         return None
     try:
         return torch.get_default_device()
-    except (AssertionError, RuntimeError):  # this machine lacks the device that was set
+    except AssertionError, RuntimeError:  # this machine lacks the device that was set
         return torch.device("cpu")
 
 

@@ -14,11 +14,8 @@ import queue
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
 
 from roleml.shared.posix import has_posix
-
-T = TypeVar("T")
 
 #: How long a signal may be left without an answer, if it did not end a wait. On Windows, it never does.
 LOOK_S = 1.0 if has_posix() else 0.25
@@ -57,7 +54,7 @@ def poll_s(interval_s: float) -> float:
     return threading.TIMEOUT_MAX if is_clock_virtual() else interval_s
 
 
-def take_within(items: queue.SimpleQueue[T], timeout_s: float | None) -> T:
+def take_within[T](items: queue.SimpleQueue[T], timeout_s: float | None) -> T:
     """Return the next item of a queue, or raise `queue.Empty` after the timeout.
 
     Before Python 3.13, `get` waits forever if its timeout passes while it takes the queue's free lock.
@@ -68,14 +65,14 @@ def take_within(items: queue.SimpleQueue[T], timeout_s: float | None) -> T:
     return items.get(timeout=timeout_s)
 
 
-def take(items: queue.SimpleQueue[T]) -> T:
+def take[T](items: queue.SimpleQueue[T]) -> T:
     """Wait for the next item, and return it."""
     while True:
         with contextlib.suppress(queue.Empty):
             return take_within(items, poll_s(LOOK_S))
 
 
-def first_result(*futures: Future[T]) -> T:
+def first_result[T](*futures: Future[T]) -> T:
     """Wait until one of these is done, and return its result. Raises its error."""
     done: queue.SimpleQueue[Future[T]] = queue.SimpleQueue()
     for future in futures:

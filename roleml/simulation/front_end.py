@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
@@ -33,10 +33,7 @@ class Summaries(Protocol):
     def summary(self, outcome: Outcome, command: str | None = None) -> str: ...
 
 
-S = TypeVar("S", bound=Summaries)
-
-
-class FrontEnd(ABC, Generic[S]):
+class FrontEnd[S: Summaries](ABC):
     """A simulation that somebody watches. A subclass says how it starts the run, and where texts appear."""
 
     def __init__(self, *, quiet: bool, broker: str = "") -> None:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from roleml.core.actor.actor import Actor
 from roleml.core.context import RoleInstanceID
@@ -21,8 +21,6 @@ from roleml.shared.interfaces import Runnable
 from roleml.shared.suggestions import did_you_mean
 from roleml.testing.private_actors import PrivateActors
 
-R = TypeVar("R", bound=Role)
-
 #: The default time for which a test waits for events, or for ``run()``.
 TIMEOUT_S = 10.0
 
@@ -30,7 +28,7 @@ _HOST = "hosted"
 _TESTER = RoleInstanceID("test", "tester")
 
 
-class HostedRole(Generic[R]):
+class HostedRole[R: Role]:
     """A role in a block of `hosted`. Its calls come from the role ``test/tester``, on another actor."""
 
     def __init__(self, role: R, role_id: RoleInstanceID, tester: Role, actors: PrivateActors) -> None:
@@ -112,7 +110,7 @@ class HostedRole(Generic[R]):
 
 
 @contextmanager
-def hosted(
+def hosted[R: Role](
     role: R,
     *,
     members: Mapping[str, Iterable[Role]] | None = None,

@@ -70,7 +70,9 @@ class Raw(pika.BasicProperties):
         super().__init__()
         self._user = user.encode()
         self._bits = bits
-        self._table = b"".join(map(text_entry, *zip(*more.items(), strict=True))) if more else b""
+        self._table = (
+            b"".join(map(text_entry, *zip(*more.items(), strict=True), strict=True)) if more else b""
+        )
         self._table += table
 
     def encode(self) -> list[bytes]:

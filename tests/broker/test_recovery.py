@@ -647,7 +647,7 @@ def test_an_actor_declares_its_deleted_queue_again(
     def serves() -> bool:
         try:
             return bool(caller.call("x", WORKER, "pid", rml.Message.empty()) == callee.process.pid)
-        except (rml.HandlerError, rml.CallerError, rml.ChannelNotFoundError):
+        except rml.HandlerError, rml.CallerError, rml.ChannelNotFoundError:
             return False  # the queue is not bound yet
 
     wait_until(serves, DEADLINE_S)

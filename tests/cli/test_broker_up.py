@@ -88,7 +88,7 @@ def test_a_broker_starts_once_stops_and_starts_again_with_its_data(broker: Broke
     code, text = broker.down()
     assert (code, text) == (0, f"stopped; kept its data in {broker.folder}\n")
     words = [str(broker.folder), "-port "]
-    wait_until(lambda: not any(map(is_running, first["pids"], words)), STOP_DEADLINE_S)
+    wait_until(lambda: not any(map(is_running, first["pids"], words, strict=False)), STOP_DEADLINE_S)
     assert PrivateBroker(broker.folder).running() is None
     assert broker.down()[1] == f"no broker runs in {broker.folder}\n"
 

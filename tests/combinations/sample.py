@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from typing import TypeVar
 
 from tests.released.releases import RELEASES
-
-T = TypeVar("T")
 
 SAMPLE_NUMBER = len(RELEASES)
 
 
-def sample(runs: Sequence[T], every: int) -> Sequence[T]:
+def sample[T](runs: Sequence[T], every: int) -> Sequence[T]:
     """Return one in `every` runs, or all for `make combinations`. In `every` releases, each has its turn."""
     if os.environ.get("ROLEML_ALL_COMBINATIONS"):
         return runs

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as NotYet  # not the built-in one in Python 3.10
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -35,12 +35,11 @@ from roleml.core.status import (
 )
 from roleml.shared import deadline as deadline_module
 
-T = TypeVar("T")
 SINGLE = [status for status in Status if status.value.bit_count() == 1]
 OTHER_ACTOR = ActorProfile("elsewhere")
 
 
-def in_thread(func: Callable[..., T], *args: Any, **kwargs: Any) -> Future[T]:
+def in_thread[T](func: Callable[..., T], *args: Any, **kwargs: Any) -> Future[T]:
     """Run a function in its own thread and context."""
     future: Future[T] = Future()
 

@@ -181,6 +181,6 @@ class Application(Actors):
             for listener in (self.caller, self.monitor):
                 while listener.seen.get(timeout=1)[1]["number"] != first:
                     pass
-        except (rml.HandlerError, queue.Empty):
+        except rml.HandlerError, queue.Empty:
             return False
         return True

@@ -10,9 +10,7 @@ import threading
 from collections.abc import Coroutine
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 PIECE_BYTES = 64 * 1024
 
@@ -113,7 +111,7 @@ class Proxy:
     def mend(self) -> None:
         self._do(self._hang_up(cut=False))
 
-    def _do(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _do[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(120)
 
     def _new_socket(self) -> socket.socket:
@@ -174,7 +172,7 @@ class Proxy:
         try:
             await self._loop.sock_connect(onward, ("127.0.0.1", self._target))
             there, back = await asyncio.open_connection(sock=onward)
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             onward.close()
             writer.transport.abort()
             return

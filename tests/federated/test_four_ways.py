@@ -137,7 +137,7 @@ def test_all_ways_in_one_process_give_the_same_weights_or_say_why_not(
     shares = [separate.data.indices("train", client) for client in range(CLIENTS)]
     expected = plain_loop(example, shares, separate.data.indices("test"))
     torch.testing.assert_close(weights, expected, rtol=1e-5, atol=1e-5)
-    assert not all(map(torch.equal, separate.model.parameters(), example.build().parameters()))
+    assert not all(map(torch.equal, separate.model.parameters(), example.build().parameters(), strict=True))
 
     monkeypatch.setattr(overview, "SLOW_S", 0)  # so that the summary would name separate actors
     grouped = simulate(example)

@@ -386,7 +386,7 @@ def train_on_graphs(items: list[Any], **way: Any) -> list[set[int]]:
 @pytest.mark.parametrize("way", [{"classes_per_client": 1}, {"alpha": 0.1}])
 def test_a_division_by_classes_is_refused_if_objects_hide_their_labels(way: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match=f"{next(iter(way))}.*sees no labels"):
-        train_on_graphs(list(map(Graph, X, Y)), **way)
+        train_on_graphs(list(map(Graph, X, Y, strict=True)), **way)
 
 
 def test_objects_in_pairs_with_their_labels_are_divided_by_classes() -> None:

@@ -140,7 +140,7 @@ def test_one_client_is_the_plain_loop(name: str) -> None:
 
     model = plain_loop(task, run.data.indices("train"))
     torch.testing.assert_close(run.model.state_dict(), model.state_dict(), rtol=1e-4, atol=1e-5)
-    assert not all(map(torch.equal, model.parameters(), task.model.parameters()))
+    assert not all(map(torch.equal, model.parameters(), task.model.parameters(), strict=True))
 
     batches = read_as_in_tests(task, run.data.indices("test"))
     with torch.no_grad():

@@ -58,7 +58,7 @@ VALUES: dict[str, Any] = {
     "moments": [
         dt.date(2026, 1, 2),
         dt.time(1, 2, 3, 4, fold=1),
-        dt.datetime(2026, 1, 2, tzinfo=dt.timezone.utc),
+        dt.datetime(2026, 1, 2, tzinfo=dt.UTC),
         dt.timedelta(1, 2, 3),
         dt.timezone(dt.timedelta(hours=1), "x"),
     ],

@@ -93,7 +93,7 @@ def send_signal(pid):
 def has_worked(action, target):
     try:
         globals()[action](target)
-    except (OSError, LookupError, ValueError):
+    except OSError, LookupError, ValueError:
         return False
     return True
 

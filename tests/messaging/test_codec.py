@@ -48,7 +48,7 @@ def same(one: Any, other: Any) -> bool:
     if is_dataclass(one):
         return all(same(getattr(one, each.name), getattr(other, each.name)) for each in fields(one))
     if isinstance(one, list | tuple | deque):
-        return len(one) == len(other) and all(map(same, one, other))
+        return len(one) == len(other) and all(map(same, one, other, strict=True))
     if isinstance(one, float):
         return math.copysign(1, one) == math.copysign(1, other) and (
             one == other or (one != one and other != other)
@@ -171,11 +171,11 @@ EXAMPLES = [
     Counter("abca"),
     dt.date(2026, 11, 24),
     dt.time(1, 2, 3, 4, fold=1),
-    dt.time(1, tzinfo=dt.timezone.utc),
+    dt.time(1, tzinfo=dt.UTC),
     dt.datetime(2026, 11, 24, 1, 2, 3, 4),
     dt.datetime(1, 1, 1, tzinfo=dt.timezone(dt.timedelta(hours=-3, microseconds=1), "named"), fold=1),
     dt.timedelta(-1, 3, 999),
-    dt.timezone.utc,
+    dt.UTC,
     Color.RED,
     Color.BLUE,
     Level.LOW,
@@ -206,7 +206,7 @@ hashable = st.recursive(
     | st.text()
     | st.binary()
     | st.dates()
-    | st.datetimes(timezones=st.sampled_from([None, dt.timezone.utc]))
+    | st.datetimes(timezones=st.sampled_from([None, dt.UTC]))
     | st.timedeltas()
     | st.uuids()
     | st.sampled_from([*Color, *Level, *Right, Right.READ | Right.RUN, *Bits])
@@ -615,7 +615,7 @@ def test_the_codec_does_not_import_heavy_packages() -> None:
 
 @pytest.mark.parametrize("fold", [0, 1])
 def test_a_time_in_the_hour_that_occurs_twice_keeps_its_fold(fold: int) -> None:
-    moment = dt.datetime(2026, 10, 25, 2, 30, tzinfo=dt.timezone.utc, fold=fold)
+    moment = dt.datetime(2026, 10, 25, 2, 30, tzinfo=dt.UTC, fold=fold)
     assert (sent(moment).fold, sent(moment.time()).fold) == (fold, fold)
 
 

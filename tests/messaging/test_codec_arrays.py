@@ -270,7 +270,7 @@ def is_plain(dtype: torch.dtype) -> bool:
     """Return true if torch can show tensors of this dtype as bytes. Some dtypes are placeholders."""
     try:
         torch.zeros(2, dtype=torch.uint8).repeat(16).view(dtype)
-    except (RuntimeError, NotImplementedError):
+    except RuntimeError, NotImplementedError:
         return False
     return True
 

@@ -67,13 +67,13 @@ VALID = codec.encode(
                 np.str_("a"),
             ],
             "when": [
-                dt.datetime(2026, 1, 1, tzinfo=dt.timezone.utc),
+                dt.datetime(2026, 1, 1, tzinfo=dt.UTC),
                 dt.timedelta(1),
                 dt.date(1, 1, 1),
                 dt.time(1),
             ],
             "who": Report(1.0, Address("a", "b")),
-            "kind": [dt.timezone.utc, UUID(int=1), 1j, bytearray(5), b"y" * 5000],
+            "kind": [dt.UTC, UUID(int=1), 1j, bytearray(5), b"y" * 5000],
         },
     }
 ).snapshot()

@@ -24,7 +24,7 @@ from roleml.messaging.filters import (
 )
 
 
-class Color(str, enum.Enum):
+class Color(str, enum.Enum):  # noqa: UP042  # unlike that of a StrEnum, its str() is not its value
     RED = "red"
 
 

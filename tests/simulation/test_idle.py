@@ -224,7 +224,7 @@ def test_parameters_that_a_server_replaces_are_dropped(actors: Actors) -> None:
     with pytest.raises(rml.HandlerError, match="idle_models_mb"):
         clients.call("get-model")
     clients.call("apply-update", update=first)
-    assert all(map(torch.equal, clients.call("get-model").values(), first.values()))
+    assert all(map(torch.equal, clients.call("get-model").values(), first.values(), strict=True))
 
 
 def test_only_parameters_that_a_server_does_not_send_are_kept(actors: Actors) -> None:

@@ -16,7 +16,7 @@ import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from multiprocessing.pool import ThreadPool
 
 import roleml.essentials as rml
@@ -148,8 +148,8 @@ class Script(rml.Role, rml.Runnable):
         self._tell(secret=f"{os.urandom(8).hex()} {random.SystemRandom().random()}")
 
     def _draws_secrets_after_computing(self):
-        began = datetime.now(timezone.utc)
-        while datetime.now(timezone.utc) - began < timedelta(seconds=1.1 * SURVEY_S):
+        began = datetime.now(UTC)
+        while datetime.now(UTC) - began < timedelta(seconds=1.1 * SURVEY_S):
             pass
         time.sleep(1)
         self._draws_secrets()

@@ -23,7 +23,6 @@ import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from benchmarks.hub.descendants import ending_descendants
 from benchmarks.hub.large_fleet.fleet import LATE_SHARE, Cost, Fleet
@@ -31,7 +30,6 @@ from benchmarks.rows import Row, at_most, report, write
 from roleml.hub.common.messages import LONGEST_IDLE_S
 from roleml.messaging.rabbitmq.private.node import raise_open_files_limit
 
-T = TypeVar("T")
 #: the size of the fleet with which a removal is compared
 FEW_INVITED = 250
 
@@ -74,7 +72,7 @@ def measure(invited: int, connected: int, options: argparse.Namespace) -> Figure
     return figures
 
 
-def _shown(name: str, figure: T) -> T:
+def _shown[T](name: str, figure: T) -> T:
     print(f"{name}: {figure}", file=sys.stderr)
     return figure
 

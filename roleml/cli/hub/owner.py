@@ -62,7 +62,7 @@ def _device_folder(file: Path) -> Path:
 
     try:
         keys = checked_content(load_yaml(file), file)
-    except (YAMLError, ValueError):
+    except YAMLError, ValueError:
         keys = None
     if not isinstance(keys, dict):
         keys = {}

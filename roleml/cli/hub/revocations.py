@@ -74,7 +74,7 @@ def open_runs_of(before: HubSettings, user: str) -> list[Ticket] | None:
     """Return a user's queued and running runs, or None if the hub's folder has no readable queue."""
     try:
         state = stored_state(Folder(before.of_own_machine().own_folder / "queue"))
-    except (OSError, CommandError):
+    except OSError, CommandError:
         return None
     if state is None:
         return None

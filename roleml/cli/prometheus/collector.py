@@ -64,7 +64,7 @@ def _clean_samples(family: Metric) -> list[Sample]:
     for sample in family.samples:
         try:
             value = float(sample.value)
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             continue
         labels = {name: _clean_label(text) for name, text in sample.labels.items()}
         key = (sample.name, *labels.values())

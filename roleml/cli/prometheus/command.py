@@ -97,7 +97,7 @@ def _collecting(arguments: argparse.Namespace) -> Iterator[_Source]:
                 raise
             try:
                 source = stack.enter_context(_collecting_from_hub(arguments.broker, arguments))
-            except (MsgConnectionError, CommandError):
+            except MsgConnectionError, CommandError:
                 raise error from None
         yield source
 

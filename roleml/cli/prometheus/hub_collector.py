@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from concurrent.futures import Future, wait
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -25,7 +25,6 @@ from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.cli")
 
-T = TypeVar("T")
 
 #: A hub with more sites has only their counts.
 MOST_SITES_WITH_SERIES = 1000
@@ -51,7 +50,7 @@ def visible_overview(client: HubClient) -> Overview:
     return overview
 
 
-class _SharedCall(Generic[T]):
+class _SharedCall[T]:
     """A call that may block for long. Scrapes share it until it returns, so that threads do not pile up."""
 
     def __init__(self, function: Callable[[], T]) -> None:

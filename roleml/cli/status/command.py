@@ -91,7 +91,7 @@ def run_status(arguments: argparse.Namespace) -> int:
         return interruption.exit_code
     except IgnoredLoginError:  # a hub would ignore it too
         raise
-    except (MsgConnectionError, CommandError):  # the users of a hub need no right to survey the broker
+    except MsgConnectionError, CommandError:  # the users of a hub need no right to survey the broker
         if arguments.config is not None or (overview := _overview(arguments)) is None:
             raise
         return _print_hub(overview, arguments, arguments.broker)
@@ -140,7 +140,7 @@ def _overview(arguments: argparse.Namespace) -> Overview | None:
     try:
         with connected(arguments) as client:
             return client.overview()
-    except (MsgConnectionError, CommandError):
+    except MsgConnectionError, CommandError:
         return None
 
 

@@ -88,6 +88,6 @@ def _is_invitation(text: str) -> bool:
         return True
     try:
         document = load_yaml(text)
-    except (OSError, YAMLError):  # the reader of configurations reports this
+    except OSError, YAMLError:  # the reader of configurations reports this
         return False
     return isinstance(document, dict) and document.keys() >= {"broker", "password"}

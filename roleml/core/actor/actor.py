@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import wraps
 from types import TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from roleml.core.actor.callers import Callers
 from roleml.core.actor.calls import Invocation
@@ -45,11 +45,8 @@ from roleml.shared.executors import require_unchanged_threads
 from roleml.shared.forks import renew_locks, reset_in_forks
 from roleml.shared.suggestions import did_you_mean
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _also_named(**names: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
+def _also_named[**P, T](**names: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
     """Also accept arguments by the names that they had in a released version: `other="ours"`."""
 
     def decorate(method: Callable[..., T]) -> Callable[..., T]:

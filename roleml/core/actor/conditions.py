@@ -47,7 +47,7 @@ class Condition:
         try:
             return bool(OPERATORS[self.operator](args[self.name], self.value))
         # unordered types; arrays and tensors, which have no single truth value; decimals that are NaN
-        except (TypeError, ValueError, RuntimeError, ArithmeticError):
+        except TypeError, ValueError, RuntimeError, ArithmeticError:
             return False
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from os import PathLike
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Generic, TypeVar
+from typing import IO, TYPE_CHECKING, Any
 
 from roleml.core.actor.element_holder import Get, Held, Holder
 from roleml.core.actor.element_recipe import Recipe
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
 
 __all__ = ["ElementInstance", "Elements", "Get", "Put"]
 
-T = TypeVar("T")
 
 logger = logging.getLogger("roleml.managers.element")
 
@@ -49,7 +48,7 @@ Put = Callable[[Any, Get | None], Get | None]
 _NOT_ENDED = "its role did not come to a regular end"
 
 
-class ElementInstance(Generic[T]):
+class ElementInstance[T]:
     """One element of one role instance. Call it to get the object.
 
     Threads may call it at the same time. Under `ONCE` and `ONCE_EAGER` they share one object: one thread

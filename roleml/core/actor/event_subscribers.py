@@ -236,7 +236,7 @@ class Events:
         inlet, is_new = self._inlets.add(subscription)
         try:
             self._statuses.check_takes_part(name)  # from now on, `remove_role` finds the subscription
-        except (NoSuchRoleError, StatusError):
+        except NoSuchRoleError, StatusError:
             self._end(inlet, [subscription])
             raise
         if subscription.replacements and not tag:

@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from roleml.core.actor.callers import Callers, require_allowed
 from roleml.core.actor.checkpoints import Checkpoints
@@ -40,8 +40,6 @@ from roleml.shared.executors import Started
 from roleml.shared.forks import REMEDY, warn_once_among_siblings
 from roleml.shared.process_tree import ended_children
 from roleml.shared.suggestions import did_you_mean
-
-T = TypeVar("T")
 
 #: the request for the parameters of a channel
 PARAMETERS = "parameters"
@@ -207,7 +205,7 @@ class IncomingCalls:
                 served, _ = self._find_for_caller(cancelled, "task")
                 self._with_kept_payload(served, _as_caller(cancelled.source), cancelled.channel, message)
 
-    def _unless_left_to_next_process(self, admit: Callable[[Request], T], task: Request) -> T:
+    def _unless_left_to_next_process[T](self, admit: Callable[[Request], T], task: Request) -> T:
         """Return ``admit(task)``. Raises ``NotTakenError`` if the next process should run the task."""
         if not self._mailbox.transport.keeps_tasks or task.source[0] == self._ctx.profile.name:
             return admit(task)

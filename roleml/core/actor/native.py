@@ -367,7 +367,7 @@ class NativeRole(Role):
 def _status_of(status: Status | int | str) -> Status:
     try:
         return Status[status.upper()] if isinstance(status, str) else Status(status)
-    except (KeyError, ValueError, TypeError):
+    except KeyError, ValueError, TypeError:
         raise CallerError(f"unknown status {status!r}; use DECLARED, READY or PAUSED") from None
 
 

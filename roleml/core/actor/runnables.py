@@ -141,7 +141,7 @@ class Runnables:
         self._senders.expect_stop(name)
         try:
             reject_deferred_result(role.stop())
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             raise
         except BaseException as error:  # such as a cancellation of asyncio; the other roles must still stop
             self._failures.add(f"{self._ctx.profile.name}/{name}.stop()", "its role's end", error)

@@ -98,5 +98,5 @@ def _differ(now: Any, before: Any) -> bool:
     if isinstance(now, dict):
         return now.keys() != before.keys() or any(_differ(now[key], before[key]) for key in before)
     if isinstance(now, list | deque):
-        return len(now) != len(before) or any(map(_differ, list(now), before))
+        return len(now) != len(before) or any(map(_differ, list(now), before, strict=False))
     return not isinstance(now, _PLAIN) or bool(now != before)

@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from roleml.core.actor.actor import Actor, BaseActor
 from roleml.core.actor.checkpoints import CheckpointError
@@ -44,8 +44,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Actor", "ActorBootstrapSpec", "ActorBuilder", "BaseActorBuilder", "LogConsoleType"]
 
-ActorType = TypeVar("ActorType", bound=BaseActor)
-Builder = TypeVar("Builder", bound="BaseActorBuilder[Any]")
 
 #: the keys that `_load_config` converts; each other key sets the attribute of the same name
 CONVERTED_KEYS = ("name", "address", "roles", "relationships")
@@ -53,7 +51,7 @@ CONVERTED_KEYS = ("name", "address", "roles", "relationships")
 _OF_ONE_START = re.compile(r"[^/]*\$\{?(time|random|seed).*")
 
 
-class BaseActorBuilder(ABC, Generic[ActorType]):
+class BaseActorBuilder[ActorType: BaseActor](ABC):
     """Builder for one actor, from `load_config`, from attributes set directly, or from both in this order.
 
     A subclass for another kind of actor overrides `_create_actor`, and the other hooks if necessary. It adds
@@ -113,7 +111,7 @@ class BaseActorBuilder(ABC, Generic[ActorType]):
         self._loaded = False
 
     @classmethod
-    def from_file(cls: type[Builder], path: str | os.PathLike[str]) -> Builder:
+    def from_file(cls, path: str | os.PathLike[str]) -> Self:
         """Create a builder with the configuration in a YAML or JSON file.
 
         Raises the errors of `load_file`.

@@ -32,7 +32,7 @@ def check_arguments(
     """
     try:
         by_name, takes_any = _keywords(function)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return
     if not takes_any:
         for name in given:

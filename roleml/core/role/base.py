@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, ClassVar, Protocol, TypeVar, cast
+from typing import Any, ClassVar, Protocol, cast
 
 from roleml.core.context import ActorProfile, Context, RoleInstanceID
 from roleml.core.role.channels import (
@@ -24,8 +24,6 @@ from roleml.core.role.types import (
     Payloads,
     TaskInvocation,
 )
-
-Interface = TypeVar("Interface")
 
 #: limit for the key of a task, which travels in a header
 MAX_KEY_BYTES = 200
@@ -269,7 +267,9 @@ class Role:
             wait=wait,
         )
 
-    def proxy(self, interface: Callable[..., Interface], target: str | RoleInstanceID) -> Interface:
+    def proxy[Interface](
+        self, interface: Callable[..., Interface], target: str | RoleInstanceID
+    ) -> Interface:
         """Return a typed proxy for a role: ``self.proxy(TrainerAPI, "trainer").train(num_epochs=2)``.
 
         Proxies help editors and type checkers, and are always optional: see `roleml.core.role.proxies`.

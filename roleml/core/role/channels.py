@@ -9,16 +9,13 @@ from dataclasses import dataclass, field
 from enum import Enum
 from numbers import Integral
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType
-from typing import Any, Literal, TypeVar, get_args, overload
+from typing import Any, Literal, Self, get_args, overload
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, EventSubscriptionMode, Message, Payloads
 from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
-
-Handler = TypeVar("Handler", bound=Callable[..., Any])
-E = TypeVar("E", bound="Event")
 
 #: A change of a member of a relationship; see :class:`MemberHandler`.
 MemberChange = Literal["joined", "left", "lost", "back"]
@@ -113,7 +110,7 @@ class HandlerDecorator:
     def __init__(self, *, expand: bool = False) -> None:
         self.expand = expand
 
-    def __call__(self, method: Handler) -> Handler:
+    def __call__[Handler: Callable[..., Any]](self, method: Handler) -> Handler:
         if self.expand:
             _check_function(method, 2, "(self, caller, **args, **payloads)", partial=True)
         else:
@@ -121,10 +118,10 @@ class HandlerDecorator:
             _check_function(method, 4, "(self, caller, args, payloads)", hint)
         return self._mark(self._expanding(method) if self.expand else method)
 
-    def _expanding(self, method: Handler) -> Handler:
+    def _expanding[Handler: Callable[..., Any]](self, method: Handler) -> Handler:
         return expanding(method)
 
-    def _mark(self, handler: Handler) -> Handler:
+    def _mark[Handler: Callable[..., Any]](self, handler: Handler) -> Handler:
         return handler
 
 
@@ -207,7 +204,9 @@ def accepted_names(method: Callable[..., Any]) -> frozenset[str] | None:
     return None
 
 
-def expanding(method: Handler, accepted: frozenset[str] | None = None) -> Handler:
+def expanding[Handler: Callable[..., Any]](
+    method: Handler, accepted: frozenset[str] | None = None
+) -> Handler:
     """Return the handler for a method. It leaves out names that are not in `accepted`, if that is given."""
     takes_any_name = accepted_names(method) is None
 
@@ -256,7 +255,7 @@ class _ChannelDecorator(HandlerDecorator):
         self.self_contained = self_contained
         self.concurrency = concurrency
 
-    def _mark(self, handler: Handler) -> Handler:
+    def _mark[Handler: Callable[..., Any]](self, handler: Handler) -> Handler:
         name = to_standardized_name(self.channel_name or handler.__name__)
         method = getattr(handler, "__wrapped__", None) if self.expand else None
         properties = HandlerProperties(
@@ -291,7 +290,7 @@ def _declare(
 
 
 @overload
-def Service(channel_name: Handler, /) -> Handler: ...
+def Service[Handler: Callable[..., Any]](channel_name: Handler, /) -> Handler: ...
 @overload
 def Service(
     channel_name: str | None = None,
@@ -319,7 +318,7 @@ def Service(  # noqa: N802  # a declaration, written like EventHandler
 
 
 @overload
-def Task(channel_name: Handler, /) -> Handler: ...
+def Task[Handler: Callable[..., Any]](channel_name: Handler, /) -> Handler: ...
 @overload
 def Task(
     channel_name: str | None = None,
@@ -424,10 +423,10 @@ class EventHandler(HandlerDecorator):
             one_at_a_time,
         )
 
-    def _expanding(self, method: Handler) -> Handler:
+    def _expanding[Handler: Callable[..., Any]](self, method: Handler) -> Handler:
         return expanding(method, accepted_names(method))
 
-    def _mark(self, handler: Handler) -> Handler:
+    def _mark[Handler: Callable[..., Any]](self, handler: Handler) -> Handler:
         _set_mark(handler, self.properties)
         return handler
 
@@ -474,7 +473,7 @@ class MemberHandler:
             relationship, frozenset(changes or known), initial, reconnections
         )
 
-    def __call__(self, method: Handler) -> Handler:
+    def __call__[Handler: Callable[..., Any]](self, method: Handler) -> Handler:
         _check_function(method, 3, "(self, member, change)")
         _set_mark(method, self.properties)
         return method
@@ -494,7 +493,7 @@ class Event:
         if not self.channel_name:
             self.channel_name = to_standardized_name(name)
 
-    def __get__(self: E, instance: object | None, owner: type) -> E:
+    def __get__(self, instance: object | None, owner: type) -> Self:
         if instance is None:
             return self
         emitter = object.__new__(type(self))  # a copy, made for each emission

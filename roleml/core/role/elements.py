@@ -11,11 +11,9 @@ import enum
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from os import PathLike
-from typing import IO, TYPE_CHECKING, Annotated, Any, Generic, Literal, NoReturn, TypeVar, overload
+from typing import IO, TYPE_CHECKING, Annotated, Any, Literal, NoReturn, overload
 
 from roleml.shared.types import type_name
-
-T = TypeVar("T")
 
 #: mode in which a file is opened for a serializer or deserializer
 FileMode = Literal["binary", "text"]
@@ -46,7 +44,7 @@ class InitializeStrategy(enum.Enum):
 
 
 @dataclass(frozen=True, eq=False)
-class Element(Generic[T]):
+class Element[T]:
     """A workload of a role, declared as a class attribute. The role calls it to get an object of type `cls`.
 
     `cls` is anything `isinstance` understands (a class, an abstract class, a runtime-checkable protocol, a
@@ -175,7 +173,7 @@ class Element(Generic[T]):
         )
 
 
-class Factory(Element[T]):
+class Factory[T](Element[T]):
     """An `Element` that returns a new object at each call, unless its configuration says otherwise."""
 
     default_construct_strategy: ConstructStrategy = ConstructStrategy.EVERY_CALL

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from roleml.core.role.exceptions import CallerError, TaskCancelledError
 from roleml.messaging.cancellation import current_cancellation
-
-Handler = TypeVar("Handler", bound=Callable[..., Any])
 
 
 def check_cancelled() -> None:
@@ -26,7 +24,9 @@ def check_cancelled() -> None:
         raise TaskCancelledError(str(cancellation))
 
 
-def require_relationship(name: str, message: str = "") -> Callable[[Handler], Handler]:
+def require_relationship[Handler: Callable[..., Any]](
+    name: str, message: str = ""
+) -> Callable[[Handler], Handler]:
     """Let only members of the handling actor's relationship ``name`` call a service or task.
 
     Place it above ``@Service`` or ``@Task``. Other callers get a ``CallerError``. Its text, ``message``, may

@@ -73,7 +73,7 @@ def _calls_in(bases: Iterable[type], cls: type[Role], verbs: set[str]) -> set[tu
         if issubclass(base, Role) and base is not Role:
             try:
                 tree = ast.parse(textwrap.dedent(inspect.getsource(base)))
-            except (OSError, TypeError, SyntaxError):
+            except OSError, TypeError, SyntaxError:
                 continue
             constants = getattr(inspect.getmodule(base), "__dict__", {})
             for method in ast.walk(tree):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.experiments.checks.consistency import ActorView, Check, RoleView
@@ -44,8 +44,6 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_of
 from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
-
-T = TypeVar("T")
 
 _ADAPTIVE = ("fedadam", "fedyogi", "fedadagrad")
 #: the share of the numbers in a download below which these server optimisers, and `random-k`, get a warning
@@ -359,7 +357,7 @@ class _CoordinatorCheck:
                 clients[member.instance] = actor.roles[member.instance.instance_name]
         return clients
 
-    def _call_or_report(self, role: RoleView, function: Callable[[], T], option: str = "") -> T | None:
+    def _call_or_report[T](self, role: RoleView, function: Callable[[], T], option: str = "") -> T | None:
         """Return `function()`. If it raises, report the error at the role's `option`, and return None."""
         try:
             return function()
@@ -414,7 +412,7 @@ def _plan_round(coordinator: FLCoordinator, clients: Any, available: int, rounds
     return cohort, quorum
 
 
-def _build_role(cls: type[T], role: RoleView, **replacements: Any) -> T:
+def _build_role[T](cls: type[T], role: RoleView, **replacements: Any) -> T:
     """Instantiate the role class `cls` with those of a role's configured options that it accepts.
 
     `replacements` take the place of the options with their names.

@@ -196,7 +196,7 @@ class RunCheck(Check):
             try:
                 # `_check_patterns` gives these warnings, with their positions
                 spec = expand(rules, CONDUCTOR, warn=lambda _: None)
-            except (ValueError, TypeError, KeyError, AttributeError):  # a wrong form, reported elsewhere
+            except ValueError, TypeError, KeyError, AttributeError:  # a wrong form, reported elsewhere
                 return
             for actor_name, relationships in (spec.get("relationships") or {}).items():
                 for name, members in relationships.items():

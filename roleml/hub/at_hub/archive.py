@@ -36,7 +36,7 @@ class Archive:
         file = self._file(number)
         try:
             return from_mapping(Ticket, checked_content(json.loads(file.read_bytes()), file))
-        except (FileNotFoundError, ValueError, TypeError):
+        except FileNotFoundError, ValueError, TypeError:
             return _ticket_from_lines([line for line in self._record.lines() if line.number == number])
 
     def delete(self, number: int) -> None:

@@ -58,7 +58,9 @@ class SiteAudience:
             sent = self._sent[name]
             orders = orders_of(name)
             runs = orders.runs
-            has_runs = len(runs) == len(sent.runs) and all(map(is_same_assignment, runs, sent.runs))
+            has_runs = len(runs) == len(sent.runs) and all(
+                map(is_same_assignment, runs, sent.runs, strict=True)
+            )
             if not has_runs or sent.keys not in (None, keys) or sent.offers != orders.offers:
                 outdated.append(name)
         self._notified.update(outdated)

@@ -121,7 +121,7 @@ class Deliveries:
         is_offered = folder.exists()
         try:
             self._added[ticket.number] = Delivery.create(folder, ticket, submission, results, time)
-        except (OSError, ValueError, RecursionError):
+        except OSError, ValueError, RecursionError:
             if not is_offered:
                 shutil.rmtree(folder, ignore_errors=True)
             raise
@@ -188,7 +188,7 @@ class Deliveries:
             if (each.offer.owner, each.offer.name) != (owner, name):
                 continue
             is_chosen_alike = each.devices == devices and set(each.labels) <= set(labels)
-            if is_chosen_alike or (sites and all(map(each.is_for, sites, sites.values()))):
+            if is_chosen_alike or (sites and all(map(each.is_for, sites, sites.values(), strict=True))):
                 return each.offer
         return None
 

@@ -33,7 +33,7 @@ def unmet_conditions(ticket: Ticket, results: Path) -> list[Objection]:
     if gate.needs_test:
         try:
             objections += _objections_of_test(gate, ticket.in_use, results)
-        except (OSError, ValueError, TypeError, RecursionError):
+        except OSError, ValueError, TypeError, RecursionError:
             objections.append(Objection(HoldCode.NO_TEST, "the hub cannot read its scores"))
     if gate.is_manual:
         objections.append(Objection(HoldCode.MANUAL, "'deliver_if' asks for a manual release"))

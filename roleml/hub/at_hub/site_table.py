@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
@@ -16,13 +16,12 @@ from roleml.shared.replacing import replace_text
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
-V = TypeVar("V", bound="DataclassInstance")
 
 #: The file is rewritten when it has this many lines more than twice the number of sites.
 SPARE_LINES = 100
 
 
-class SiteTable(Mapping[str, V]):
+class SiteTable[V: DataclassInstance](Mapping[str, V]):
     """Frozen dataclasses by the names of sites, in a file that gets a line for each change.
 
     One thread may call `write` while another changes the table.

@@ -244,7 +244,7 @@ def _read_origin(folder: Path) -> Offer | None:
     file = folder / _ORIGIN
     try:
         return from_mapping(Offer, checked_content(json.loads(file.read_bytes()), file))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return None
 
 
@@ -262,6 +262,6 @@ def _matches(file: Path, expected: OfferedFile) -> bool:
 def _is_json(file: Path) -> bool:
     try:
         json.loads(file.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from roleml.core.actor.actor import BaseActor, mailbox_of
 from roleml.core.builders.errors import ConfigError
@@ -49,7 +49,6 @@ from roleml.shared.yaml_files import load_yaml
 
 logger = logging.getLogger("roleml.hub")
 
-S = TypeVar("S", bound=Settings)
 #: The pause between two calls of `Supervisor.tend`. Without work, it grows to the second time, which spares
 #: a battery. New orders end it immediately. On Windows, Ctrl-C has to wait for its end.
 TEND_S = 0.25
@@ -62,7 +61,7 @@ SAVING_S = 1.0
 _EMPTY = "it has no keys; to use all defaults, write {}"
 
 
-class ReloadingSettings(Generic[S]):
+class ReloadingSettings[S: Settings]:
     """Settings that follow their file. While it is invalid, the earlier ones stay, with a `fault`.
 
     The owner may have meant to withdraw a permission, so a machine with a fault does not work.
@@ -124,7 +123,7 @@ class ReloadingSettings(Generic[S]):
                 raise CommandError(_EMPTY if stat else "it does not exist")
 
 
-def require_supported(settings: S) -> S:
+def require_supported[S: Settings](settings: S) -> S:
     """Return the settings. Raises CommandError for a key that Windows cannot honour."""
     if settings.sandbox is not None:
         require_posix("the rule 'sandbox'", systems="Linux")

@@ -65,7 +65,7 @@ class Submissions:
         try:
             packed = (self._folder / "parts" / run.token / SUBMISSION).read_bytes()
             return packed if Submission.unpack(packed, at_site=True).digest == run.digest else None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def _download(self, run: Assignment) -> Packed | None:

@@ -47,7 +47,7 @@ def dry_run(draft: Draft) -> Submission | None:
                     return draft.with_options(schema=schema.to_dict()).submission()
                 except (CommandError, ConfigError) as error:
                     errors.setdefault(task, []).append(error)
-                except (AssertionError, ArithmeticError, LookupError, RuntimeError):
+                except AssertionError, ArithmeticError, LookupError, RuntimeError:
                     return None  # the user's model rejects the invented sizes
     for first, *others in errors.values():
         if _is_raised_by_model(first) or any(str(other) != str(first) for other in others):

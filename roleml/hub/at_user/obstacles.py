@@ -49,7 +49,7 @@ def expected_obstacles(draft: Draft, sites: Sequence[DeviceView]) -> dict[str, l
         return {}
     try:
         submission = _with_any_model(draft)
-    except (ConfigError, CommandError, ModuleNotFoundError):  # the real submission reports its own mistakes
+    except ConfigError, CommandError, ModuleNotFoundError:  # the real submission reports its own mistakes
         return {}
     lines = {}
     for name, rules in rules_by_site.items():

@@ -46,7 +46,7 @@ class ShownNotes:
             return
         try:
             client.ask("set-notes", number=number, notes=notes)
-        except (CommandError, MsgConnectionError):  # the run is queued all the same
+        except CommandError, MsgConnectionError:  # the run is queued all the same
             self._show("the hub has not stored the notes above: it is offline, or needs RoleML 1.0.0")
 
 

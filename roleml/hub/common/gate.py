@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from enum import Enum
+from enum import StrEnum
 from typing import Any, NamedTuple
 
 from roleml.library.conductor.fleet import ALL_CLASSES, MANUAL, NOT_WORSE, FleetOptions
 
 
-class HoldCode(str, Enum):
+class HoldCode(StrEnum):
     """The reasons why a hub holds a model back. Hubs store and send these values, so none may change."""
 
     MANUAL = "manual"

@@ -63,7 +63,7 @@ def login_name() -> str:
     """Return the name under which the system knows the person who runs this command."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # the user of a container may have no name
+    except KeyError, OSError:  # the user of a container may have no name
         return f"uid {os.getuid()}"
 
 
@@ -148,7 +148,7 @@ class Record:
             place = f"line {self._count + 1} of {self.file}"
             try:
                 line = from_mapping(Line, checked_content(json.loads(text), place))
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 self._faults.append(f"{place} is damaged")
             else:
                 if line.previous != self._last_hash:

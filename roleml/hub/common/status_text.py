@@ -372,4 +372,7 @@ def align_columns(rows: list[list[str]]) -> list[str]:
     """Format a table whose first row is its header, without the columns that are empty below it."""
     columns = [list(map(shortened, column)) for column in zip(*rows, strict=True) if any(column[1:])]
     widths = list(map(column_width, columns))
-    return [printable("  ".join(map(str.ljust, row, widths)).rstrip()) for row in zip(*columns, strict=True)]
+    return [
+        printable("  ".join(map(str.ljust, row, widths, strict=True)).rstrip())
+        for row in zip(*columns, strict=True)
+    ]

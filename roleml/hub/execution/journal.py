@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from roleml.core.actor.actor import Actor
 from roleml.core.actor.log_forwarding import tap
@@ -33,7 +33,6 @@ from roleml.library.recorder.logs import LogLine
 
 logger = logging.getLogger("roleml.hub")
 
-T = TypeVar("T")
 
 JOURNAL = "hub-journal"
 MOST_ENTRIES = 1000
@@ -209,7 +208,7 @@ def facts_of(asker: Role, actors: Iterable[str]) -> dict[str, dict[str, Any]]:
     return _ask_journals(asker, actors, "facts", dict)
 
 
-def _ask_journals(asker: Role, actors: Iterable[str], service: str, expected: type[T]) -> dict[str, T]:
+def _ask_journals[T](asker: Role, actors: Iterable[str], service: str, expected: type[T]) -> dict[str, T]:
     """Call a service of these actors' journals, and return the answers of the `expected` type by actor."""
     journals = [RoleInstanceID(name, JOURNAL) for name in actors]
     answers = asker.call_group(journals, service, on_error=ErrorHandlingStrategy.KEEP)

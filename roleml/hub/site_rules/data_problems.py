@@ -61,7 +61,7 @@ def _stored_lost_readings(site_folder: Path) -> list[DataProblem]:
     try:
         content = checked_content(json.loads(file.read_bytes()), file)
         return [from_mapping(DataProblem, each) for each in content["problems"]]
-    except (OSError, KeyError, TypeError, ValueError, CommandError):  # the next run finds them again
+    except OSError, KeyError, TypeError, ValueError, CommandError:  # the next run finds them again
         return []
 
 

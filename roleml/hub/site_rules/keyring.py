@@ -157,7 +157,7 @@ def pending_key_change(device_folder: Path) -> KeyChange | None:
     file = device_folder / OWN_KEYS / _CHANGE
     try:
         change = from_mapping(KeyChange, checked_content(json.loads(file.read_bytes()), file))
-    except (FileNotFoundError, ValueError, TypeError):  # the site writes a damaged file again at its start
+    except FileNotFoundError, ValueError, TypeError:  # the site writes a damaged file again at its start
         return None
     if trusts_hub(device_folder) or _read_if_present(file.parent / _CONSENT) == change.fingerprint:
         return None

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import ACTOR
@@ -50,7 +50,6 @@ from roleml.shared.usage import CommandError, reading
 
 logger = logging.getLogger("roleml.hub")
 
-S = TypeVar("S", bound="Settings")
 
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _DAY = f"({'|'.join(_DAYS)})"
@@ -308,7 +307,7 @@ DEVICE_FILE = Record.of(DeviceSettings, "device_file", "the file of a site")
 HUB_FILE = Record.of(HubSettings, "hub_file", "the file of a hub")
 
 
-def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
+def read_settings[S: Settings](cls: type[S], file: Path | None, **given: Any) -> S:
     """Read a file, whose paths begin at its folder. ``given`` values replace its keys, unless they are None.
 
     Raises:

@@ -429,7 +429,7 @@ class SiteRecord(Record):
         try:
             self._copy_files(run, submission, use)
             self._add_event(event, run, use=use, part=part)
-        except (OSError, CommandError):
+        except OSError, CommandError:
             if is_new:  # else each further attempt would take another id
                 shutil.rmtree(self.files_of(run), ignore_errors=True)
             raise

@@ -128,7 +128,7 @@ def _numbered_source(file: Path) -> str:
     """Return a file's text with line numbers, decoded as Python would: an encoding could hide code."""
     try:
         text = decode_source(file.read_bytes())
-    except (SyntaxError, ValueError, LookupError):
+    except SyntaxError, ValueError, LookupError:
         return f"This file of {size(file.stat().st_size)} is not text. It may be code that you cannot read."
     return "\n".join(f"{number:4}  {line}" for number, line in enumerate(text.rstrip("\n").split("\n"), 1))
 

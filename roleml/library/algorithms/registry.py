@@ -107,7 +107,7 @@ def has_own_travelling(spec: Any) -> bool:
         return False
     try:
         found = as_definition(named)
-    except (ImportError, AttributeError, ValueError):  # making the algorithm reports it
+    except ImportError, AttributeError, ValueError:  # making the algorithm reports it
         return False
     method = getattr(type(found) if isinstance(found, Algorithm) else found, "travelling", None)
     return method not in (Algorithm.travelling, FedBN.travelling)

@@ -7,7 +7,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -31,8 +31,6 @@ from roleml.shared.errors import option_error
 from roleml.shared.executors import waiting_in_run
 from roleml.shared.shares import share_of
 from roleml.shared.units import counted
-
-T = TypeVar("T")
 
 #: A client is left out after it has failed so often in a row. A restarted one fails once.
 ATTEMPTS = 2
@@ -152,7 +150,7 @@ class TableServer(Role):
         finally:
             self._running.release()
 
-    def completely(self, work: Callable[[], T]) -> T:
+    def completely[T](self, work: Callable[[], T]) -> T:
         """Do work whose sums all need the same clients. If one leaves, begin again without it."""
         while True:
             if self.__rotation is None:

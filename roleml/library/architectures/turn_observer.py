@@ -108,7 +108,7 @@ class TurnObserver(PeerObserver):
         for number in range(this.number, min(this.number + SCHEDULED_ROUNDS, this.cohort.rounds)):
             try:
                 coming[number] = self.__coming_options.get(number) or self.training_options(number)
-            except (ValueError, TypeError, ArithmeticError, LookupError):
+            except ValueError, TypeError, ArithmeticError, LookupError:
                 break  # the run fails only if it reaches that round
         self.__coming_options = coming
         first = coming.get(this.number, {})

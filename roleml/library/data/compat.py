@@ -160,7 +160,7 @@ def decisions_of_plain_texts(reading: Mapping[str, Any], stored: Mapping[str, An
         return {}
     try:
         schema = read_configured(reading, stops_at_streams=True).schema
-    except (UnreadStreamsError, ValueError):  # the caller reads the data again
+    except UnreadStreamsError, ValueError:  # the caller reads the data again
         return {}
     if not schema.conversations:
         return {}

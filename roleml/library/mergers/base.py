@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from roleml.shared.collections.merger import KeyValueMerger
 
-Key = TypeVar("Key")
-Value = TypeVar("Value")
-Merged = TypeVar("Merged")
 
-
-class WeightedMerger(KeyValueMerger[Key, Value, Merged], Generic[Key, Value, Merged]):
+class WeightedMerger[Key, Value, Merged](KeyValueMerger[Key, Value, Merged]):
     """A merger that accepts each key of `weights` at most once. `push` of another key raises `KeyError`.
 
     The weight of a key may be added just before its value.
@@ -37,7 +33,7 @@ class WeightedMerger(KeyValueMerger[Key, Value, Merged], Generic[Key, Value, Mer
         return False
 
 
-class DefaultWeightedMerger(WeightedMerger[Key, Value, dict[Key, Value]]):
+class DefaultWeightedMerger[Key, Value](WeightedMerger[Key, Value, dict[Key, Value]]):
     """A merger that collects the values in a dict, and does not apply the weights."""
 
     needs_numbers = True

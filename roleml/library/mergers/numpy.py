@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import numpy as np
 import numpy.typing as npt
@@ -20,7 +20,6 @@ from roleml.library.models.arrays import as_array, as_like, is_tensor
 from roleml.shared.collections.merger import CumulativeValueMerger, ValueMerger
 
 Arrays = Mapping[str, npt.NDArray[Any]]
-Key = TypeVar("Key")
 
 
 class ArrayDictSum:
@@ -166,7 +165,7 @@ class ArrayDictCumulator(CumulativeValueMerger[Arrays]):
         return self._sum.value() if self._pushed else None
 
 
-class WeightedArrayDictAverager(WeightedMerger[Key, Arrays, dict[str, npt.NDArray[Any]]]):
+class WeightedArrayDictAverager[Key](WeightedMerger[Key, Arrays, dict[str, npt.NDArray[Any]]]):
     """The weighted mean `sum(w[k] * v[k]) / sum(w[k])` over the keys that arrived, or `{}` without any.
 
     With numbers of samples as weights, this is the server's step of FedAvg: McMahan et al.,
@@ -208,7 +207,7 @@ def weight_of(weights: Mapping[Any, Any], key: Any) -> float:
     """Return the weight of a client. Raises TypeError or ValueError unless it is a finite number."""
     try:
         weight = float(weights[key])
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise TypeError(f"the weight of {key} must be a number, not {weights[key]!r}") from None
     if not math.isfinite(weight):
         raise ValueError(f"the weight of {key} is {weight}; it must be finite")

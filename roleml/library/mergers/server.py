@@ -24,7 +24,7 @@ import pickle
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 import numpy as np
 import numpy.typing as npt
@@ -37,7 +37,6 @@ from roleml.shared.collections.merger import KeyValueMerger, as_kv_merger
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load
 
-Key = TypeVar("Key")
 Array = npt.NDArray[Any]
 Arrays = dict[str, Array]
 
@@ -111,7 +110,7 @@ class ServerOptimizer(ABC):
             self._model, self._state = pickle.load(file)
 
 
-class RoundMerger(KeyValueMerger[Key, Mapping[str, Any], dict[str, Any]]):
+class RoundMerger[Key](KeyValueMerger[Key, Mapping[str, Any], dict[str, Any]]):
     """A merger that averages the models of a round as they arrive, and passes the mean to the optimiser.
 
     A coordinator uses only `mean`, and makes the step later. A subclass that overrides `push` or `merge`

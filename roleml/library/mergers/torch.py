@@ -9,7 +9,7 @@ back.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 
@@ -20,8 +20,6 @@ from roleml.library.mergers.numpy import (
     WeightedArrayDictAverager,
     require_dict,
 )
-
-Key = TypeVar("Key")
 
 
 class StateDictSum(ArrayDictSum):
@@ -52,7 +50,7 @@ class TorchStateDictAverager(ArrayDictAverager):
     new_sum = StateDictSum
 
 
-class WeightedTorchStateDictAverager(WeightedArrayDictAverager[Key]):
+class WeightedTorchStateDictAverager[Key](WeightedArrayDictAverager[Key]):
     """The weighted mean `sum(w[k] * v[k]) / sum(w[k])` over the keys that arrived, or `{}` without any.
 
     `merge` raises `ZeroDivisionError` if the sum of the weights is 0.

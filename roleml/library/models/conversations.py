@@ -107,7 +107,7 @@ def _parse_python_list(cell: str) -> Any:
             later.insert(0, node.right)
             node = node.left
         return [ast.literal_eval(each) for each in (node, *later)]
-    except (SyntaxError, TypeError, ValueError, RecursionError):
+    except SyntaxError, TypeError, ValueError, RecursionError:
         return None
 
 

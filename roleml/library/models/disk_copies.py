@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import sys
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -13,10 +13,8 @@ from roleml.messaging.codec import MAPPED_BYTES, Codec
 from roleml.shared.allocator import LARGE_BYTES
 from roleml.shared.spool import belongs_on_disk
 
-Params = TypeVar("Params")
 
-
-def copy_to_disk(params: Params) -> Params:
+def copy_to_disk[Params](params: Params) -> Params:
     """Return a deep copy whose large arrays are mapped from a temporary file, and so need no memory.
 
     The arrays can be read and changed as usual. Small models are copied in memory, and so are all models if

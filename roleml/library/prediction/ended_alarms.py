@@ -58,5 +58,5 @@ def recently_ended_alarms(folder: Path) -> list[EndedAlarm]:
         content = json.loads((folder / ENDED_ALARMS).read_bytes())
         alarms = [EndedAlarm(**each) for each in content["alarms"]] if content["format"] == _FORMAT else []
         return [each for each in alarms if each.is_recent]
-    except (OSError, KeyError, TypeError, ValueError):
+    except OSError, KeyError, TypeError, ValueError:
         return []

@@ -203,7 +203,7 @@ class Predictor:
             if scores is None:
                 answers = [{"prediction": each} for each in _rows(self._model.outputs(x), len(x))]
             elif preparation.schema.reconstructs:
-                answers = list(map(self._flag, scores.tolist(), series.thresholds(indices)))
+                answers = list(map(self._flag, scores.tolist(), series.thresholds(indices), strict=True))
             else:
                 answers = [{"prediction": each} for each in self.decide(scores)]
             yield (

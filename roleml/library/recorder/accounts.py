@@ -105,7 +105,7 @@ def is_valid_export(actor: str, export: Any) -> bool:
             parse_amount(amount)
         json.dumps(export)
         return bool(export["actor"] == actor and type(export["count"]) is int)
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         return False
 
 

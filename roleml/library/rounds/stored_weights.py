@@ -172,7 +172,7 @@ def _are_close(first: Any, second: Any) -> bool:
     if isinstance(first, Mapping) and isinstance(second, Mapping):
         return all(name in second and _are_close(value, second[name]) for name, value in first.items())
     if isinstance(first, list | tuple) and isinstance(second, list | tuple):
-        return len(first) == len(second) and all(map(_are_close, first, second))
+        return len(first) == len(second) and all(map(_are_close, first, second, strict=True))
     if not is_numeric(first) or as_array(first).dtype.kind != "f":
         return True
     if not is_numeric(second) or as_array(first).shape != as_array(second).shape:

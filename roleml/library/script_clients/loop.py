@@ -168,7 +168,7 @@ def rounds(model: Any, data: Any = None, **options: Any) -> Iterator[Round]:
                 with weights.training():
                     yield this
                 actor.send(_answer_of_rank(this, weights, rendezvous.place()))
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         raise SystemExit("the actor of this script ended before the last round") from None
 
 

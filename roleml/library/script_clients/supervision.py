@@ -170,7 +170,7 @@ class RunningScript:
             for rank in self._replied:
                 if rank in ready:
                     self._take_reply(rank)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             return False
         return True
 

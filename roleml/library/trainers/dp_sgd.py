@@ -195,4 +195,4 @@ def summed_loss(module: nn.Module, criterion: Any, x: Any, y: Any, device: Any) 
         criterion = copy.copy(criterion)
         criterion.reduction = "sum"
         return outputs, criterion(outputs, y)
-    return outputs, sum(map(criterion, outputs.split(1), y.split(1)))
+    return outputs, sum(map(criterion, outputs.split(1), y.split(1), strict=False))

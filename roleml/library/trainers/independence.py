@@ -115,7 +115,9 @@ class _Trial:
             outputs = module(x).detach().requires_grad_()
             y = labels_for_loss(criterion, outputs, y)
             together = _slope(criterion(outputs, y), outputs)
-            alone = _slope(sum(map(criterion, torch.split(outputs, 1), torch.split(y, 1))), outputs)
+            alone = _slope(
+                sum(map(criterion, torch.split(outputs, 1), torch.split(y, 1), strict=False)), outputs
+            )
         _require(
             not together > 0 or alone > 0,
             "its loss compares the records of a batch, and gives no gradient for one record; use "
@@ -154,7 +156,7 @@ class _Trial:
         usual, changed = [records[1], records[0], records[2]], [other, records[0], other]
         (before, kept_before), (after, kept_after) = observe(usual), observe(changed)
         differing = [name for name in kept_before if not _equal(kept_before[name], kept_after[name])]
-        agrees = list(map(self._agree, before, after))
+        agrees = list(map(self._agree, before, after, strict=False))
         if draws[0] != draws[1]:  # the data decide how many numbers are drawn, as in RReLU
             agrees = [True] * len(agrees)
         # the seed does not reach a generator of the module's own, and other threads draw numbers too
@@ -163,7 +165,9 @@ class _Trial:
                 return
             again, kept_again = observe(batch)
             differing = [name for name in differing if _equal(kept[name], kept_again[name])]
-            repeats = list(map(self._agree, seen, again))  # what follows a random value is random too
+            repeats = list(
+                map(self._agree, seen, again, strict=False)
+            )  # what follows a random value is random too
             agrees = [each or not all(repeats[: at + 1]) for at, each in enumerate(agrees)]
         _require(agrees[0], _MIXES)
         _require(
@@ -190,7 +194,9 @@ class _Trial:
             with rng_state.seeded(""):
                 rows.append(self._gradients(batch, training=True)[1][0])
                 draws.add(self._draws())
-        if len(draws) == 1 and all(map(_equal, rows, rows[2:])):  # else the seed does not decide all
+        if len(draws) == 1 and all(
+            map(_equal, rows, rows[2:], strict=False)
+        ):  # else the seed does not decide all
             limit = max(float(rows[0].norm()), 0.01)
             _require(not (rows[0] - rows[1]).norm() > self._jumps * limit, _MIXES_GRADIENTS)
 
@@ -212,7 +218,7 @@ class _Trial:
         module, criterion, state = self._model.module, self._model.criterion, None
         try:
             module, criterion = copy_module((module, criterion))
-        except (TypeError, RuntimeError):  # such as a module with a lock
+        except TypeError, RuntimeError:  # such as a module with a lock
             state = copy.deepcopy(module.state_dict())
         for layer in module.train(training).modules():
             if list(layer.parameters(recurse=False)):  # Opacus ignores layers that are not in training

@@ -67,7 +67,7 @@ class OwnSteps:
         self._plan_epochs = plan_epochs
         self._plan: Iterator[dict[str, Any]] = iter(())
         self._held: ExitStack | None = None
-        self._current_pass: Generator[Any, None, None] | None = None
+        self._current_pass: Generator[Any] | None = None
         self._is_in_epoch = self._has_failed = False
         self._measurements = 0
         #: the number of passes for training, and the samples that they have yielded
@@ -153,7 +153,7 @@ class OwnSteps:
             "again, or its round is over; read one pass at a time, or keep it with list(local.batches())"
         )
 
-    def _train_epoch(self) -> Generator[Any, None, None]:
+    def _train_epoch(self) -> Generator[Any]:
         """Yield the batches of the client's next epoch, while the optimiser has that epoch's options."""
         trainer = self._trainer
         steps, hyperparams = split_steps(self._next_hyperparams())
@@ -170,7 +170,7 @@ class OwnSteps:
                 raise
         trainer.completed({}, "", time.perf_counter() - began_s)
 
-    def _measure(self) -> Generator[Any, None, None]:
+    def _measure(self) -> Generator[Any]:
         """Yield all training batches, and leave the count of epochs and the place of `local_steps` alone."""
         if hasattr(self._data, "next_batches") and split_steps(self._options)[0] is not None:
             raise option_error(

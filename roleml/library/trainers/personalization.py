@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.core.role.base import Role
@@ -25,8 +25,6 @@ from roleml.library.trainers.planner import TrainingPlanner
 from roleml.library.trainers.saved_state import shuffling_generators
 from roleml.shared.training_time import pacing_afterwards
 from roleml.shared.units import some_of
-
-_T = TypeVar("_T")
 
 
 class Personalization(LocalTrainer):
@@ -117,7 +115,7 @@ class Personalization(LocalTrainer):
             yield
 
 
-def _copy_of(original: _T) -> _T:
+def _copy_of[T](original: T) -> T:
     """Return a deep copy of an algorithm or a planner. Raises TypeError if it cannot be copied."""
     try:
         return copy.deepcopy(original)

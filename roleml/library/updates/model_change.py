@@ -103,7 +103,7 @@ def _with_scalars(value: Any, like: Any) -> Any:
     if type(value) is dict and isinstance(like, Mapping):
         return {name: _with_scalars(item, like.get(name)) for name, item in value.items()}
     if type(value) is list and isinstance(like, list | tuple) and len(value) == len(like):
-        return list(map(_with_scalars, value, like))
+        return list(map(_with_scalars, value, like, strict=False))
     if isinstance(value, np.ndarray) and not value.ndim and isinstance(like, float | np.floating):
         return type(like)(value)
     return value

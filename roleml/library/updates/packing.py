@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any, ClassVar
 
 import numpy as np
@@ -32,10 +31,7 @@ class Zstd(Step):
 
     def __init__(self) -> None:
         try:
-            if sys.version_info >= (3, 14):
-                from compression import zstd
-            else:
-                from backports import zstd
+            from compression import zstd
         except ModuleNotFoundError as error:
             raise ModuleNotFoundError(
                 f"the step 'zstd' needs the extra of this name: {install_command('zstd')}"

@@ -9,7 +9,6 @@ import numpy as np
 from roleml.library.updates.rows import (
     LazyRow,
     Row,
-    SomeRow,
     blocks_of,
     elementwise,
     in_one_piece,
@@ -106,7 +105,7 @@ def rounded(values: Row, most: int, random: np.random.Generator) -> tuple[Array,
     return levels, all_scales
 
 
-def scaled(levels: SomeRow, scales: Array) -> SomeRow:
+def scaled[SomeRow: Row](levels: SomeRow, scales: Array) -> SomeRow:
     """Return the numbers of `rounded`, as far as possible."""
     if scales.shape != (-(-len(levels) // BLOCK),):
         raise ValueError(f"{len(levels)} values have {scales.shape} scales")

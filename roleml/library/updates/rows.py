@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -44,8 +44,7 @@ class LazyRow:
         return numbers
 
 
-Row: TypeAlias = "Array | LazyRow"
-SomeRow = TypeVar("SomeRow", bound=Row)
+type Row = Array | LazyRow
 
 
 def blocks_of(row: Row) -> Iterator[tuple[int, Array]]:
@@ -74,7 +73,7 @@ def in_one_piece(row: Row) -> Array:
     return row[:] if isinstance(row, LazyRow) else row
 
 
-def elementwise(function: Callable[..., Array], first: SomeRow, *others: Row) -> SomeRow:
+def elementwise[SomeRow: Row](function: Callable[..., Array], first: SomeRow, *others: Row) -> SomeRow:
     """Apply a function to rows, number by number. The result is a `LazyRow` if `first` is one.
 
     Raises:
@@ -128,7 +127,7 @@ def check_positions(values: Row, positions: Array, size: int) -> None:
         raise ValueError(f"{values.size} values need as many ascending positions below {size}")
 
 
-def scatter(values: SomeRow, positions: Array, size: int) -> SomeRow:
+def scatter[SomeRow: Row](values: SomeRow, positions: Array, size: int) -> SomeRow:
     """Return a row of zeros with values at sorted positions. It is a `LazyRow` if `values` is one.
 
     Raises:

@@ -14,14 +14,12 @@ import sys
 from collections.abc import Iterable
 from enum import Enum, Flag
 from types import ModuleType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported, paired, shown
 from roleml.messaging.exceptions import DecodeError
 from roleml.names import released_name
 from roleml.shared.signatures import signature_of
-
-C = TypeVar("C", bound=type[Any])
 
 # The latest class of each name: a notebook cell is run more than once.
 _class_of_name: dict[str, type[Any]] = {}
@@ -29,7 +27,7 @@ _class_of_name: dict[str, type[Any]] = {}
 _row_of_class: dict[type[Any], Row] = {}
 
 
-def register_dataclass(cls: C) -> C:
+def register_dataclass[C: type[Any]](cls: C) -> C:
     """Allow sending instances of this dataclass. Use it as a decorator above ``@dataclass``.
 
     All fields are sent by name, also those with `init=False`, but no other attributes. The receiver must have
@@ -50,7 +48,7 @@ def register_dataclass(cls: C) -> C:
     return _register(cls, DATACLASS)
 
 
-def register_named_tuple(cls: C) -> C:
+def register_named_tuple[C: type[Any]](cls: C) -> C:
     """Allow sending instances of this named tuple class. Use it as a decorator.
 
     The receiver must have registered a class of the same module, name and number of fields.
@@ -68,7 +66,7 @@ def row_of_class(kind: type[Any]) -> Row | None:
     return ENUM if issubclass(kind, Enum) else None
 
 
-def _register(cls: C, row: Row) -> C:
+def _register[C: type[Any]](cls: C, row: Row) -> C:
     _class_of_name[wire_name(cls)] = cls
     _row_of_class[cls] = row
     return cls

@@ -159,7 +159,7 @@ def huge_pages(nbytes: int) -> mmap.mmap | None:
         return None
     try:
         pages = mmap.mmap(-1, nbytes, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-    except (OSError, OverflowError, ValueError):
+    except OSError, OverflowError, ValueError:
         return None
     with contextlib.suppress(OSError):  # the kernel of Raspberry Pi OS does not know this advice
         pages.madvise(mmap.MADV_HUGEPAGE)

@@ -6,7 +6,7 @@ All header values are strings or integers; AMQP tables carry no Python floats.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Stamps
@@ -37,8 +37,6 @@ PLAIN = frozenset(
 )
 _KINDS = {kind.value: kind for kind in Kind}
 _ANSWERS = {answer.value: answer for answer in Answer}
-
-T = TypeVar("T")
 
 
 class MalformedError(ValueError):
@@ -135,7 +133,7 @@ def envelope_of(
         raise wrong_header(e.args[0], "is missing") from None
 
 
-def _choice(headers: Mapping[str, Any], name: str, choices: Mapping[str, T]) -> T:
+def _choice[T](headers: Mapping[str, Any], name: str, choices: Mapping[str, T]) -> T:
     value = headers[name]
     if type(value) is str and value in choices:
         return choices[value]

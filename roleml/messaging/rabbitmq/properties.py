@@ -38,10 +38,10 @@ class PropertiesToSend(BasicProperties):
     def encode(self) -> list[bytes]:
         headers: Any = self.headers
         try:
-            table = b"".join(map(_header, headers, headers.values()))
+            table = b"".join(map(_header, headers, headers.values(), strict=True))
             before, after = _around_id(self.delivery_mode, self.expiration, self.user_id)
             message_id = _short(self.message_id)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return super().encode()
         start = _START.pack(_USUAL if self.expiration is None else _EXPIRING, len(table))
         return [start, table, before, message_id, after]
@@ -84,7 +84,7 @@ class Properties(BasicProperties):
         try:
             if self._decode_usual(encoded, offset):
                 return self
-        except (IndexError, UnicodeDecodeError, struct.error):
+        except IndexError, UnicodeDecodeError, struct.error:
             pass  # pika decides what this is
         (flags,) = _FLAGS.unpack_from(encoded, offset)
         if flags & _IGNORED:

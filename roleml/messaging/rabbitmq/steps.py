@@ -17,7 +17,7 @@ from pika.spec import Basic
 from roleml.messaging.exceptions import MsgConnectionError
 
 #: Yields functions that begin an operation of a channel, and call their ``callback`` when the broker answers.
-Steps = Generator[Callable[..., Any], Any, None]
+Steps = Generator[Callable[..., Any], Any]
 ChannelSteps = Callable[[pika.channel.Channel], Steps]
 
 

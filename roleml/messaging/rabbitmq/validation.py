@@ -148,7 +148,7 @@ class Validator:
                     delivery.exchange, delivery.key, delivery.user,
                     headers["kind"], headers["from"], headers["to"], headers["channel"],
                 )  # fmt: skip
-            except (KeyError, TypeError):
+            except KeyError, TypeError:
                 pass  # a header is missing, or not text
             else:
                 if not plain:  # an event has stamps

@@ -111,7 +111,7 @@ def _given_config(run: Run, settings: Any) -> Any:
     """Return a run's configuration without defaults and seeds. If it is unreadable, all `settings` count."""
     try:
         return without_seeds(relevant_settings(load_yaml(run.folder / CONFIG)), run.folder)
-    except (OSError, YAMLError):
+    except OSError, YAMLError:
         return settings
 
 

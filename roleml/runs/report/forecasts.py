@@ -42,7 +42,7 @@ def forecasts_html(folder: Path) -> str:
         charts = "".join(map(_chart, examples))
     except FileNotFoundError:
         return ""
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return f'<p class="faint">{FORECASTS} is damaged, or is from a later version of RoleML.</p>'
     if not examples:
         return ""

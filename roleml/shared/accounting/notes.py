@@ -124,7 +124,7 @@ def note_from_text(text: object) -> Note | None:
             steps = (transfer, request_transfer, chain)
         handled_s = None if handled_us < 0 else handled_us / 1e6
         return Note(*head[:4], caused, updates, queued_us / 1e6, handled_s, has_trained == 1, *steps)
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return None
 
 

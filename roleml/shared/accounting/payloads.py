@@ -84,5 +84,5 @@ def _array_bytes(array: Any) -> int:
     """Return the size of an array's memory, or 0 for a kind that does not tell, such as a sparse tensor."""
     try:
         return int(array.nbytes)
-    except (AttributeError, RuntimeError, TypeError):
+    except AttributeError, RuntimeError, TypeError:
         return 0

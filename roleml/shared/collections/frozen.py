@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, TypeVar, overload
-
-T_co = TypeVar("T_co", covariant=True)
+from typing import Any, overload
 
 
-class OrderedFrozenSet(frozenset[T_co]):
+class OrderedFrozenSet[T](frozenset[T]):
     """A `frozenset` that keeps the order in which its members were given.
 
     It behaves like the plain frozenset of the same members: order does not matter for equality and hash, and
@@ -19,9 +17,9 @@ class OrderedFrozenSet(frozenset[T_co]):
 
     __slots__ = ("_order",)
 
-    _order: tuple[T_co, ...]
+    _order: tuple[T, ...]
 
-    def __new__(cls, members: Iterable[T_co] = ()) -> OrderedFrozenSet[T_co]:
+    def __new__(cls, members: Iterable[T] = ()) -> OrderedFrozenSet[T]:
         order = tuple(members)
         self = super().__new__(cls, order)
         if len(self) < len(order):
@@ -29,17 +27,17 @@ class OrderedFrozenSet(frozenset[T_co]):
         self._order = order
         return self
 
-    def __iter__(self) -> Iterator[T_co]:
+    def __iter__(self) -> Iterator[T]:
         return iter(self._order)
 
-    def __reversed__(self) -> Iterator[T_co]:
+    def __reversed__(self) -> Iterator[T]:
         return reversed(self._order)
 
     @overload
-    def __getitem__(self, index: int) -> T_co: ...
+    def __getitem__(self, index: int) -> T: ...
     @overload
-    def __getitem__(self, index: slice) -> tuple[T_co, ...]: ...
-    def __getitem__(self, index: int | slice) -> T_co | tuple[T_co, ...]:
+    def __getitem__(self, index: slice) -> tuple[T, ...]: ...
+    def __getitem__(self, index: int | slice) -> T | tuple[T, ...]:
         return self._order[index]
 
     def index(self, value: Any, start: int = 0, stop: int | None = None) -> int:

@@ -7,14 +7,10 @@ They are not thread-safe. If results arrive from several threads, put the merger
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Any, Generic, TypeVar
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
-MergedValue = TypeVar("MergedValue")
+from typing import Any
 
 
-class ValueMerger(ABC, Generic[Value, MergedValue]):
+class ValueMerger[Value, MergedValue](ABC):
     """Base class of mergers for values whose origin does not matter.
 
     Unless it is `disposable`, `merge` may be called repeatedly, with further pushes in between.
@@ -34,7 +30,7 @@ class ValueMerger(ABC, Generic[Value, MergedValue]):
         return False
 
 
-class ListValueMerger(ValueMerger[Value, list[Value]]):
+class ListValueMerger[Value](ValueMerger[Value, list[Value]]):
     """A list of the values, in the order pushed. Each `merge` returns a new list."""
 
     def __init__(self) -> None:
@@ -47,7 +43,7 @@ class ListValueMerger(ValueMerger[Value, list[Value]]):
         return list(self._values)
 
 
-class CumulativeValueMerger(ValueMerger[Value, "Value | None"]):
+class CumulativeValueMerger[Value](ValueMerger[Value, "Value | None"]):
     """A running total, without keeping all values. `merge` returns `None` if nothing was pushed.
 
     The first value becomes the total without a copy. If `cumulate` works in place, it modifies that value. A
@@ -84,7 +80,7 @@ class CumulativeAddingValueMerger(CumulativeValueMerger[Any]):
         return current + new
 
 
-class KeyValueMerger(ABC, Generic[Key, Value, MergedValue]):
+class KeyValueMerger[Key, Value, MergedValue](ABC):
     """Base class of mergers for values with a key, e.g. the role instance that sent the value."""
 
     @abstractmethod
@@ -106,7 +102,7 @@ class KeyValueMerger(ABC, Generic[Key, Value, MergedValue]):
         return False
 
 
-class DictKeyValueMerger(KeyValueMerger[Key, Value, dict[Key, Value]]):
+class DictKeyValueMerger[Key, Value](KeyValueMerger[Key, Value, dict[Key, Value]]):
     """A dict of the values by key.
 
     A later value for the same key replaces the first. `merge` returns a new dict.
@@ -122,7 +118,7 @@ class DictKeyValueMerger(KeyValueMerger[Key, Value, dict[Key, Value]]):
         return dict(self._values)
 
 
-class KeyAgnosticKeyValueMerger(KeyValueMerger[Any, Value, MergedValue]):
+class KeyAgnosticKeyValueMerger[Value, MergedValue](KeyValueMerger[Any, Value, MergedValue]):
     """Adapter from a `ValueMerger` to a `KeyValueMerger`, which ignores the keys."""
 
     def __init__(self, value_merger: ValueMerger[Value, MergedValue]) -> None:
@@ -139,13 +135,15 @@ class KeyAgnosticKeyValueMerger(KeyValueMerger[Any, Value, MergedValue]):
         return self._merger.disposable
 
 
-def as_kv_merger(
+def as_kv_merger[Value, MergedValue, Key](
     merger: ValueMerger[Value, MergedValue] | KeyValueMerger[Key, Value, MergedValue],
 ) -> KeyValueMerger[Key, Value, MergedValue]:
     """Return a merger that takes key-value pairs: the given one, unless it merges values alone."""
     return make_kv_merger(merger) if isinstance(merger, ValueMerger) else merger
 
 
-def make_kv_merger(value_merger: ValueMerger[Value, MergedValue]) -> KeyValueMerger[Any, Value, MergedValue]:
+def make_kv_merger[Value, MergedValue](
+    value_merger: ValueMerger[Value, MergedValue],
+) -> KeyValueMerger[Any, Value, MergedValue]:
     """Return a merger that takes key-value pairs, ignores the keys and uses the given merger."""
     return KeyAgnosticKeyValueMerger(value_merger)

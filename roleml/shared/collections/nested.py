@@ -45,9 +45,9 @@ def are_equal_plain_values(first: Any, second: Any) -> bool:
     if type(first) in (str, int, float):
         return bool(first == second)
     if isinstance(first, list | tuple):
-        return len(first) == len(second) and all(map(are_equal_plain_values, first, second))
+        return len(first) == len(second) and all(map(are_equal_plain_values, first, second, strict=True))
     if isinstance(first, Mapping):
         return list(first) == list(second) and all(
-            map(are_equal_plain_values, first.values(), second.values())
+            map(are_equal_plain_values, first.values(), second.values(), strict=True)
         )
     return False

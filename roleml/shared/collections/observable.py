@@ -5,15 +5,12 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
-
-Listener = TypeVar("Listener", bound=Callable[..., Any])
-Table = TypeVar("Table", bound="ObservableTable[Any]")
+from typing import Any, Self
 
 logger = logging.getLogger(__name__)
 
 
-class ObservableTable(Generic[Listener]):
+class ObservableTable[Listener: Callable[..., Any]]:
     """Base of tables under one re-entrant lock; `with table:` holds that lock for a block.
 
     A subclass changes its content inside `with self:` and calls `_announce` there. For reading, `self._lock`
@@ -41,7 +38,7 @@ class ObservableTable(Generic[Listener]):
         with self._lock:
             self._listeners = tuple(each for each in self._listeners if each != listener)
 
-    def __enter__(self: Table) -> Table:
+    def __enter__(self) -> Self:
         self._lock.acquire()
         self._depth += 1
         return self

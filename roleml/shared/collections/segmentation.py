@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class SegmentedList(Generic[T]):
+class SegmentedList[T]:
     """A fixed number of lists, which can be read separately or as one sequence."""
 
     def __init__(self, num_segments: int = 1) -> None:

@@ -89,7 +89,7 @@ class Feed(Sink):
         if is_forwarded(record) and self._actors.get(actor, record.levelno >= logging.WARNING):
             try:
                 self.add(LogLine(actor=actor, **line_of(record)))
-            except (TypeError, ValueError):  # the arguments do not fit the message
+            except TypeError, ValueError:  # the arguments do not fit the message
                 self.handleError(record)
 
     def pace(self, pace: Pace, request: Request, work: Callable[[], Any]) -> Any:

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from roleml.core.actor import rng_state
 from roleml.core.actor.actor import save_remaining_elements, unwritten
@@ -54,7 +54,6 @@ from roleml.simulation.simulated_devices.timeline import Timeline
 
 __all__ = ["Host", "Returned", "Stopped", "total"]
 
-T = TypeVar("T")
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -219,7 +218,7 @@ class Host:
         """The actors that exist, by name: those built at the start, and the dormant ones that were woken."""
         return self.processes | self._dormant.woken
 
-    def _describe_roles(self, describe: Callable[[Mapping[str, type[Role]]], T]) -> dict[str, T]:
+    def _describe_roles[T](self, describe: Callable[[Mapping[str, type[Role]]], T]) -> dict[str, T]:
         """Apply `describe` to the role classes of each actor but the groups. Return the results by name.
 
         A dormant actor gets the result of the first actor with the same roles.

@@ -352,7 +352,7 @@ class SimulatedProcess:
             return
         try:
             entry = Entry.of_event(RoleInstanceID(actor.profile.name, role), as_message(message).args)
-        except (KeyError, TypeError, ValueError):  # a role's own event with the same name
+        except KeyError, TypeError, ValueError:  # a role's own event with the same name
             return
         self._add_entry(entry)
 

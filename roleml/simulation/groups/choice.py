@@ -172,7 +172,7 @@ def _why_actor_is_needed(trainer: RoleBuilder) -> str:
 
     try:
         steps = read_steps(trainer.config.options.get("updates", ()))
-    except (ValueError, TypeError, ImportError, AttributeError):  # building the client reports it
+    except ValueError, TypeError, ImportError, AttributeError:  # building the client reports it
         return ""
     for step in steps:
         if step.cls not in STEPS.values() and OwnCode(step.cls).may_read_attribute("role"):

@@ -114,6 +114,6 @@ def _construct_dataset(workload: Workload, name: str) -> None:
     try:
         with workload.ctx.activate():
             workload.elements[name]()
-    except (Exception, SystemExit):  # the client's task raises it again
+    except Exception, SystemExit:  # the client's task raises it again
         logger.debug("the dataset of %s cannot be constructed in advance", workload.id, exc_info=True)
         workload.elements[name].swap(None)  # so that the next attempt gets the same seed

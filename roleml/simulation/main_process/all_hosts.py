@@ -17,7 +17,7 @@ from functools import partial
 from itertools import chain, groupby
 from tempfile import TemporaryDirectory
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 from roleml.core.actor.actor import require_written
 from roleml.core.actor.failures import HandlerFailure, unnoticed_failures
@@ -52,8 +52,6 @@ from roleml.simulation.worker_processes.remote import RemoteWorker, joined_worke
 from roleml.simulation.worker_processes.rescue import Rescue
 from roleml.simulation.worker_processes.serving import Setup
 from roleml.simulation.worker_processes.starting import start_processes
-
-T = TypeVar("T")
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -323,7 +321,7 @@ class Hosts:
         """Return the roles of each actor, without native ones, and whether each one is `Runnable`."""
         return _merge_by_actor(self._call_all_hosts("roles"))
 
-    def watch(self, work: Callable[[], T]) -> T:
+    def watch[T](self, work: Callable[[], T]) -> T:
         """Call `work`, and return its result. If a worker dies meanwhile, raise `WorkerEndedError`."""
         if not self._workers:
             return work()  # in this thread, for debuggers
@@ -530,7 +528,7 @@ def _warn_of_unused_stack(experiment: Experiment, objection: str) -> None:
     logger.warning("clients are trained one after the other, as separate actors, because %s", reason)
 
 
-def _merge_by_actor(parts: Sequence[dict[str, T]]) -> dict[str, T]:
+def _merge_by_actor[T](parts: Sequence[dict[str, T]]) -> dict[str, T]:
     """Merge the hosts' dictionaries by actor name. For a name in several, the first host counts."""
     if len(parts) == 1:
         return parts[0]

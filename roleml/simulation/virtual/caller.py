@@ -124,7 +124,7 @@ def run_virtually(
         try:
             control.send((experiment.sources, pickled))
             news, value = _serve_until_result(control, connection, _Display(on_progress))
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             text = f"the process with the virtual clock {describe_exit(process.wait() or 0)}"
             raise WorkerEndedError(f"{text}; its last output may tell why") from None
         process.wait()

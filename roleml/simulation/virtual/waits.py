@@ -9,7 +9,7 @@ import time
 import traceback
 from collections.abc import Iterator
 from types import FrameType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from greenlet import greenlet
 
@@ -21,8 +21,6 @@ from roleml.shared.units import some_of
 from roleml.simulation.main_process.all_hosts import Hosts
 from roleml.virtual.locks import HeldLock
 from roleml.virtual.unwinding import MOST_REPEATS, frozen_threads
-
-T = TypeVar("T")
 
 #: The number of different waits that an error lists.
 MOST_WAITS = 12
@@ -43,7 +41,7 @@ class _Stack(NamedTuple):
             return _Stack([])
         return _Stack([each for each, _ in traceback.walk_stack(frame)][::-1])
 
-    def locals_of_type(self, kind: type[T], name: str = "self") -> Iterator[tuple[T, FrameType]]:
+    def locals_of_type[T](self, kind: type[T], name: str = "self") -> Iterator[tuple[T, FrameType]]:
         """Yield `(value, frame)` for each frame whose variable `name` is a `kind`, outermost first."""
         for frame in self.frames:
             value: Any = frame.f_locals.get(name)

@@ -123,7 +123,7 @@ def _ending_with_main_process() -> Iterator[None]:
     """Clean up if the block loses the main process. An ordinary exit would break off the link's cleanup."""
     try:
         yield
-    except (EOFError, BrokenPipeError, ConnectionResetError):
+    except EOFError, BrokenPipeError, ConnectionResetError:
         _exit_as_orphan()
 
 

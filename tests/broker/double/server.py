@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 from urllib.parse import quote
 
 from tests.broker.broker import Broker, Row
@@ -20,8 +20,6 @@ from tests.broker.double.refusal import Refusal
 from tests.broker.double.vhost import VirtualHost
 
 __all__ = ["BrokerDouble"]
-
-T = TypeVar("T")
 
 
 class BrokerDouble(Broker):
@@ -59,7 +57,7 @@ class BrokerDouble(Broker):
             await asyncio.sleep(0)
         await self._server.wait_closed()
 
-    def _do(self, function: Callable[[], T]) -> T:
+    def _do[T](self, function: Callable[[], T]) -> T:
         """Call a function in the thread of the event loop, which owns all state."""
 
         async def call() -> T:

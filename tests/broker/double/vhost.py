@@ -7,7 +7,7 @@ import itertools
 import math
 import time
 from collections.abc import Callable, Mapping
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from tests.broker.double.exchange import KINDS, X_MATCH, Binding, Exchange
@@ -224,7 +224,7 @@ def _with_death(queue: Queue, message: Message, reason: str) -> dict[str, Any]:
         "count": sum(each["count"] for each in same) + 1,
         "reason": reason,
         "queue": queue.name,
-        "time": datetime.now(timezone.utc),
+        "time": datetime.now(UTC),
         "exchange": message.exchange,
         "routing-keys": [message.keys[0], *headers.get("CC", [])],
     }

@@ -460,13 +460,13 @@ def test_a_study_whose_names_spell_floats_without_quotes_works_and_is_repaired(
     assert (written[0]["devices"], written[0]["admins"], written[1]["name"]) == (sites, ["8e8"], sites[0])
     assert (written[2]["sites"], list(written[2]["trusts"])) == (sites, ["7e7"])
     kinds = (HubSettings, DeviceSettings, DeviceSettings)
-    settings = list(map(read_settings, kinds, files))
+    settings = list(map(read_settings, kinds, files, strict=True))
 
     for file in [*files, Path("study/roleml-rules.yaml")]:  # as 1.2.0 wrote them
         file.write_text(re.sub(r"'(4170e218|1E-5|7e7|8e8)'", r"\1", file.read_text()))
     assert load_yaml(files[1])["name"] == 4170e218
-    assert list(map(read_settings, kinds, files)) == settings
+    assert list(map(read_settings, kinds, files, strict=True)) == settings
     assert main(["hub", "init", "study", *PLAIN]) == 0
-    assert list(map(read_settings, kinds, files)) == settings
+    assert list(map(read_settings, kinds, files, strict=True)) == settings
     if not others:  # a long list stays as it is, since its reader has no such floats
         assert [load_yaml(file) for file in files] == written

@@ -260,8 +260,7 @@ def test_only_the_owner_learns_which_file_is_broken(
     assert "ZeroDivisionError" in told
     assert "zq" not in told
     assert "index 31" not in told
-    if sys.version_info >= (3, 11):  # earlier tracebacks have no notes
-        assert "zqpatient31" in first_error_in(next(sites.folder.rglob("errors.log")))
+    assert "zqpatient31" in first_error_in(next(sites.folder.rglob("errors.log")))
 
 
 def test_the_submitter_is_warned_of_leaving_out_the_reader_of_a_model(sites: Sites) -> None:

@@ -81,7 +81,7 @@ def test_the_steps_of_computing_gradients_can_be_called_one_by_one() -> None:
     assert type(metrics["loss"]) is float
     expected, gradients = other.compute_gradients((x, y))
     assert metrics == expected
-    assert all(map(torch.equal, retrieve_gradients(model.module), gradients))
+    assert all(map(torch.equal, retrieve_gradients(model.module), gradients, strict=True))
 
 
 def test_gradients_can_be_applied_by_a_model_that_never_computed_any() -> None:

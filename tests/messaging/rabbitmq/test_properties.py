@@ -107,7 +107,7 @@ def test_damaged_properties_are_read_like_pika_does_or_left_to_it(expiration: st
         ours = Properties()
         try:
             is_usual = ours._decode_usual(encoded, 0)
-        except (IndexError, UnicodeDecodeError, struct.error):
+        except IndexError, UnicodeDecodeError, struct.error:
             continue
         if is_usual:
             accepted += 1

@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Future
 from itertools import chain
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from roleml.core.actor.senders.base import Sender
 from roleml.core.actor.senders.outlet import Outlet
@@ -17,10 +17,8 @@ from roleml.core.role.types import PluginAttribute
 from roleml.shared.deadline import Deadline
 from roleml.shared.forks import renew_locks
 
-S = TypeVar("S", bound=Sender)
 
-
-class SenderDeclaration(PluginAttribute, ABC, Generic[S]):
+class SenderDeclaration[S: Sender](PluginAttribute, ABC):
     """An attribute of a role class that sends tasks to the members of a relationship."""
 
     def __init__(self, relationship: str, example: str) -> None:

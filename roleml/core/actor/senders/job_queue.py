@@ -10,12 +10,9 @@ import itertools
 from collections import Counter, OrderedDict, defaultdict
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from roleml.core.context import RoleInstanceID
-
-T = TypeVar("T")
-J = TypeVar("J", bound="QueuedJob")
 
 
 class Standing(IntEnum):
@@ -68,7 +65,7 @@ class QueuedJob:
 
 
 @dataclass(eq=False)
-class _Member(Generic[J]):
+class _Member[J: QueuedJob]:
     id: RoleInstanceID
     #: None while it is suspended
     standing: Standing | None = None
@@ -82,7 +79,7 @@ class _Member(Generic[J]):
     last_session: int = 0
 
 
-class JobQueue(Generic[J]):
+class JobQueue[J: QueuedJob]:
     """The unfinished jobs of a pool, and the slots of its members."""
 
     def __init__(self, slots: int) -> None:
@@ -299,13 +296,13 @@ class JobQueue(Generic[J]):
         return None if standing is Standing.RESTING else (standing, load, False)
 
 
-def _order_for_sessions(member: _Member[J]) -> tuple[int, ...]:
+def _order_for_sessions[J: QueuedJob](member: _Member[J]) -> tuple[int, ...]:
     assert member.standing is not None
     unfitness = max(member.standing, _SUSPECT)
     return unfitness, len(member.affinities), len(member.running), member.standing, member.last_session
 
 
-def without(items: tuple[T, ...], item: T) -> tuple[T, ...]:
+def without[T](items: tuple[T, ...], item: T) -> tuple[T, ...]:
     """Return a tuple without the first occurrence of one of its items."""
     if len(items) == 1:  # as with nearly each job
         return ()

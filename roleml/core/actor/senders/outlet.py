@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum, auto
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from roleml.core.actor.calls import Calls
 from roleml.core.actor.error_translation import at_caller, is_unreachable
@@ -19,8 +19,6 @@ from roleml.messaging.exceptions import CodecError, InvocationFailedError, MsgCo
 from roleml.messaging.mailbox import Mailbox, roles_in_service
 from roleml.messaging.requests import Pending
 from roleml.messaging.transport import Absence
-
-T = TypeVar("T")
 
 
 class Outcome(Enum):
@@ -198,7 +196,7 @@ class Outlet:
         return task
 
 
-def _convert(convert: Callable[[Message], T], message: Message, where: str) -> T:
+def _convert[T](convert: Callable[[Message], T], message: Message, where: str) -> T:
     """Return ``convert(message)``. Raises CallerError if the message cannot be sent."""
     try:
         message = as_message(message)

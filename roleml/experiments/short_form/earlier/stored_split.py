@@ -30,7 +30,7 @@ def with_split_of_data(stored: StoredDecisions, reading: Mapping[str, Any] | Non
         from roleml.library.data.data import read_configured  # needs NumPy
 
         data = read_configured(reading)
-    except (OSError, ValueError, TypeError, ImportError):  # the actors may be elsewhere, or report it
+    except OSError, ValueError, TypeError, ImportError:  # the actors may be elsewhere, or report it
         return stored
     return replace(stored, data=data.decisions, checksum=data.checksum, seed=data.options.seed)
 

@@ -149,7 +149,7 @@ def _try_model(plan: Plan) -> _Fit:
     """Run the training's model and loss on a few samples, and grade how well that works."""
     try:
         findings = choose_model(plan).findings
-    except (TypeError, ValueError):  # `decide` reports it for the plan that is chosen
+    except TypeError, ValueError:  # `decide` reports it for the plan that is chosen
         return _Fit.FAILS
     if "failure" in findings:
         return _Fit.UNTESTED

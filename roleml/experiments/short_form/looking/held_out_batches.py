@@ -35,7 +35,7 @@ def with_held_out_batch_sizes(plan: Plan) -> Plan:
         return plan
     try:
         arguments = choose_model(plan).arguments
-    except (TypeError, ValueError):  # `decide` reports it
+    except TypeError, ValueError:  # `decide` reports it
         return plan
     trial = trial_of(plan)
     with rng_state.preserved():

@@ -37,7 +37,7 @@ def with_task_of_model(plan: Plan, choose_format: Callable[[Plan], Plan]) -> Pla
         if options is None:
             return guessed
         other = choose_format(plan.assuming(**options))
-    except (TypeError, ValueError):  # `decide` reports what is wrong with the guess
+    except TypeError, ValueError:  # `decide` reports what is wrong with the guess
         return guessed
     return other if _passes_trial(other) else guessed
 
@@ -122,7 +122,7 @@ def _passes_trial(plan: Plan) -> bool:
     """Return True if the model and its loss accept the batches, and give the scores that the user wants."""
     try:
         model = choose_model(plan)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return model.predicts_labels or bool(plan.options.evaluate) or _named_scores(plan).isdisjoint(SCORES)
 

@@ -40,7 +40,7 @@ class Relay:
             try:
                 client, _ = listener.accept()
                 threading.Thread(target=self._relay, args=[client], name="roleml-relay", daemon=True).start()
-            except (OSError, RuntimeError):  # it is closed, or this process has too many files or threads
+            except OSError, RuntimeError:  # it is closed, or this process has too many files or threads
                 self._closed.wait(RETRY_S)
         self._release(listener)
 

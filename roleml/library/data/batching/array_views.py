@@ -51,7 +51,7 @@ def as_labels(y: Any) -> Array:
             return labels.astype(np.int64, copy=False)
         if labels.dtype.kind == "O":  # such as decimal numbers
             return labels.astype(np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         pass  # reported below
     raise ValueError(
         f"labels must be numbers, not {max(map(str, labels.flat))!r}; for the names of classes, write "

@@ -9,11 +9,9 @@ from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from roleml.library.data.common.folder_layout import folders_in
-
-T = TypeVar("T")
 
 _MAX_RESULTS = 4
 #: the types that a key has by value; the check for the last one is the slowest
@@ -25,7 +23,7 @@ _FULL_CHECK_INTERVAL_S = 5.0
 
 
 @dataclass
-class _Entry(Generic[T]):
+class _Entry[T]:
     """A cached result, with the modification time and size of each file that it was read from."""
 
     value: T
@@ -49,7 +47,7 @@ class _Entry(Generic[T]):
         return current
 
 
-class Cache(Generic[T]):
+class Cache[T]:
     """A thread-safe cache of the four most recently used results of a slow function.
 
     In its keys, arrays, tables and long lists are compared by identity, and not by content.

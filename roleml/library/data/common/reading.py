@@ -10,13 +10,10 @@ import pickle
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from roleml.shared.file_locks import lock_file
 from roleml.shared.forks import close_in_forks
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 SHARED_DATA = "ROLEML_SHARED_DATA"
 """The environment variable with the folder through which the processes of a simulation share data."""
@@ -25,7 +22,7 @@ MOST_KEPT = 4
 _ALIGNMENT = 64
 
 
-def read_once(read: Callable[P, T]) -> Callable[P, T]:
+def read_once[**P, T](read: Callable[P, T]) -> Callable[P, T]:
     """Decorate a function that reads data, so that all clients of a simulation use the same data.
 
     It runs once for the same arguments, which must be hashable. The workers of a simulation share the memory

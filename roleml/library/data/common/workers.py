@@ -106,9 +106,7 @@ class Workers:
         (result,) = self.map(read, [Job(argument, "data")])
         return result
 
-    def map(
-        self, read: Callable[[Any], Any], jobs: Iterable[Job], *, owner: object = None
-    ) -> Generator[Any, None, None]:
+    def map(self, read: Callable[[Any], Any], jobs: Iterable[Job], *, owner: object = None) -> Generator[Any]:
         """Yield `read(job.argument)` for each job in order. The global generators stay as they are.
 
         An error of `read` is raised with its own type, text and notes. The workers end with the iterator,

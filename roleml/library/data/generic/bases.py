@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
-from typing import Any, Protocol, TypeVar, runtime_checkable
-
-DataPoint = TypeVar("DataPoint")
-DataBatch = TypeVar("DataBatch")
-DatasetType = TypeVar("DatasetType")
+from typing import Any, Protocol, runtime_checkable
 
 
 @runtime_checkable

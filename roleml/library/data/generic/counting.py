@@ -192,7 +192,7 @@ def _count_indexed(data: Any, torch_data: Any) -> int | None:
         if samples_in(first) is None or (is_torch_dataset and hasattr(first, "shape")):  # such as an image
             return size
         return (size - 1) * _count_item_samples(data, first) + _count_item_samples(data, data[size - 1])
-    except (LookupError, TypeError, NotImplementedError):  # the index is for something else
+    except LookupError, TypeError, NotImplementedError:  # the index is for something else
         return None
 
 

@@ -280,7 +280,7 @@ class RawSource(ItemSource):
         return self.datasets.collated(share.indices[positions])
 
     def receive_batches(self, results: Iterator[Any], sizes: Iterable[int]) -> Iterator[Any]:
-        return map(self.layout.split, results, sizes)
+        return map(self.layout.split, results, sizes, strict=False)
 
     def measure_inputs(self, schema: Schema, train: Array, options: DataOptions) -> Schema:
         return schema

@@ -162,7 +162,7 @@ def read_whole(streams: Mapping[int, Any], *, stops_if_slow: bool) -> dict[int, 
     return stored
 
 
-def _opened_on_demand(stream: Any) -> Generator[Any, None, None]:
+def _opened_on_demand(stream: Any) -> Generator[Any]:
     """Yield a stream's items. Closing this generator never closes an iterator that the stream holds."""
     for item in stream:  # noqa: UP028  # `yield from` would pass on `close`
         yield item
@@ -234,7 +234,7 @@ def reopen(stream: Any) -> Iterator[Any] | None:
     try:
         items = iter(stream)
         first = list(islice(items, 1))
-    except (OSError, RuntimeError, ValueError):  # such as a file that the first reading has closed
+    except OSError, RuntimeError, ValueError:  # such as a file that the first reading has closed
         return None
     return chain(first, items) if first else None
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from zoneinfo import ZoneInfo
 
 import numpy as np
@@ -15,7 +15,7 @@ from roleml.library.data.common.time_steps import milliseconds_of
 from roleml.library.data.series.window_source import WindowSource, places_in_files
 from roleml.library.floors import is_at_site, warn_owner
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @OptionalSearch("the time zones")

@@ -157,7 +157,7 @@ class _CsvReader:
     #: the number of the first line of `file`
     first_line: int = 1
 
-    def rows(self, body: Body | None = None) -> Generator[Any, None, None]:
+    def rows(self, body: Body | None = None) -> Generator[Any]:
         """Yield `(line number, cells)` for each non-empty row of the CSV file.
 
         If `body` says where the data rows begin, runs of regular lines from there on are parsed at once,

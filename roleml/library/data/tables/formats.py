@@ -197,7 +197,7 @@ def _class_labels(schema: Any, options: ReadOptions) -> dict[str, list[str]]:
             for name, feature in features.items()
             if isinstance(feature, dict) and feature.get("_type") == "ClassLabel"
         }
-    except (AttributeError, KeyError, TypeError, ValueError):  # another program has written the table
+    except AttributeError, KeyError, TypeError, ValueError:  # another program has written the table
         return {}
     integer_columns = {feature.name for feature in schema if str(feature.type).startswith(("int", "uint"))}
     return {

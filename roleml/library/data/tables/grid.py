@@ -23,7 +23,7 @@ from roleml.shared.text_files import TOTAL
 
 #: the number of a line, and its cells
 Row = tuple[int, list[str]]
-Rows = Generator[Row, None, None]
+Rows = Generator[Row]
 #: the numbers of some lines, and their cells by column: strings, `Cells`, or an array of numbers
 Chunk = tuple[Sequence[int], Sequence[Any]]
 
@@ -232,7 +232,7 @@ def _row_width(header: list[str], rows: Sequence[Row]) -> int:
 def grid_of_body(
     name: str,
     layout: Layout,
-    rows: Callable[[Body], Generator[Any, None, None]],
+    rows: Callable[[Body], Generator[Any]],
     options: ReadOptions,
 ) -> Grid:
     """Return the data rows of a CSV file or sheet, without its totals.

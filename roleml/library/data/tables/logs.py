@@ -87,7 +87,7 @@ def _open_written(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid]:
     masks = good_rows(scans)
     if not options.window:  # windows give no exact sums
         masks = skip_enough_values(pieces, scans, masks, options)
-    return list(map(select_rows, scans, masks))
+    return list(map(select_rows, scans, masks, strict=True))
 
 
 def _ends_of_logs(pieces: Sequence[Piece], options: ReadOptions) -> list[Grid] | None:

@@ -41,7 +41,7 @@ def conversations_in(table: Table, prompts: Sequence[str], answers: Sequence[str
     """Return a `Conversation` for each of these rows. `answers` has one column, or none."""
     prompt_cells = zip(*(table.values(name, rows) for name in prompts), strict=True)
     answer_cells = table.values(answers[0], rows) if answers else [None] * len(rows)
-    return np.array(list(map(conversation_of, prompt_cells, answer_cells)), object)
+    return np.array(list(map(conversation_of, prompt_cells, answer_cells, strict=True)), object)
 
 
 @advisory("the unused columns")

@@ -61,13 +61,13 @@ class TextFile:
                 f"{path} is read as Western European text (cp1252). If that is wrong, set 'encoding'"
             )
 
-    def lines(self) -> Generator[str, None, None]:
+    def lines(self) -> Generator[str]:
         """Yield the lines with their ends. Raises ValueError if the file has another encoding."""
         with closing(self.blocks(1 << 16)) as blocks:
             for block in blocks:
                 yield from split_lines(block)
 
-    def blocks(self, size: int) -> Generator[str, None, None]:
+    def blocks(self, size: int) -> Generator[str]:
         """Yield the file's text in blocks of about `size` characters, each ending at the end of a line.
 
         Byte order marks and NUL characters are removed. Raise ValueError if the file has another encoding.

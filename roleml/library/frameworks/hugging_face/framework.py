@@ -94,7 +94,7 @@ class Pretrained(Framework):
             from roleml.library.frameworks.hugging_face.tokens import divides_conversations  # needs torch
 
             is_needed = divides_conversations(name, None if sample is None else _checked_rows(sample, "all"))
-        except (ImportError, OSError):  # only the sites may have the model
+        except ImportError, OSError:  # only the sites may have the model
             logger.warning(
                 "this machine cannot load the model's tokenizer, so its chat template is not checked; a site "
                 "before RoleML 1.1.0 does not learn what the template removes, such as reasoning"

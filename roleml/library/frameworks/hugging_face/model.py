@@ -529,7 +529,7 @@ def _layers_without_pretrained_weights(module: Any) -> set[str]:
         _, report = type(module).from_pretrained(
             module.name_or_path, ignore_mismatched_sizes=True, output_loading_info=True, **options
         )
-    except (OSError, TypeError, ValueError):
+    except OSError, TypeError, ValueError:
         # it was made from a configuration, or its class needs further arguments
         return set()
     return _new_layers(report)

@@ -124,7 +124,7 @@ def _chat_affixes(tokenizer: Any) -> Iterator[tuple[str, str]]:
         for prompt in (False, True):
             try:
                 text = tokenizer.apply_chat_template(chat, tokenize=False, add_generation_prompt=prompt)
-            except (TemplateError, TypeError, ValueError):  # the template is not for such a chat
+            except TemplateError, TypeError, ValueError:  # the template is not for such a chat
                 continue
             if _CONTENT in text:
                 yield text.partition(_CONTENT)[0], text.rpartition(_CONTENT)[2]

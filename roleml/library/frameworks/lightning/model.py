@@ -135,7 +135,7 @@ class LightningModel(ModuleModel):
         self._output_layer = ""
         try:
             built = build()
-        except (TypeError, ValueError):  # Lightning needs no `forward`; `try_steps` finds real mistakes
+        except TypeError, ValueError:  # Lightning needs no `forward`; `try_steps` finds real mistakes
             self._unscored = {**_UNSCORED, "raw": isinstance(options.get("sample"), RawBatch)}
             return build(trial=self._unscored)
         if isinstance(built[0], Rescaled):

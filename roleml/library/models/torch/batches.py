@@ -260,7 +260,7 @@ def count_correct(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> tuple[
     if y.dtype == torch.int64 and y.is_cpu and y.dim() == 1 and y.shape[0] <= _MOST_LISTED_LABELS:
         labels = y.tolist()
         if ignored not in labels:
-            return sum(map(operator.eq, predicted.tolist(), labels)), len(labels)
+            return sum(map(operator.eq, predicted.tolist(), labels, strict=False)), len(labels)
     counted = y != ignored
     return int(((predicted == y) & counted).sum().item()), int(counted.sum().item())
 

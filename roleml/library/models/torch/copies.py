@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from types import CellType, FunctionType, MethodType, ModuleType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import torch
 from torch import nn
@@ -26,13 +26,11 @@ from roleml.library.models.torch.hooks import tensor_hooks
 from roleml.shared.errors import option_error
 from roleml.shared.named import for_pickling
 
-T = TypeVar("T")
-
 #: Reading the hooks of a tensor adds one for a moment, and several clients may copy one module at once.
 _READING_HOOKS = threading.Lock()
 
 
-def copy_module(module: T, shared: Iterable[torch.Tensor] = ()) -> T:
+def copy_module[T](module: T, shared: Iterable[torch.Tensor] = ()) -> T:
     """Return a deep copy of a module, with its hooks and ties, and with functions that refer to the copy.
 
     `module` may also be a tuple, such as a module and its loss. The copy has the `shared` tensors themselves.

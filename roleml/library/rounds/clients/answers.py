@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager
 from functools import cached_property, partial
 from types import TracebackType
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
@@ -70,7 +70,7 @@ class Answer(NamedTuple):
         return self.value
 
 
-_News: TypeAlias = "Invocation | BatchCall | MemberChange | None"
+type _News = Invocation | BatchCall | MemberChange | None
 
 
 class _Call(NamedTuple):

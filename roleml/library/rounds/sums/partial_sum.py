@@ -204,7 +204,7 @@ class PartialSum:
         counted_bytes = (this.nbytes, this.update_nbytes)
         try:
             rest = self._take(answer, None)
-        except (ValueError, TypeError, RoleInteractionError):
+        except ValueError, TypeError, RoleInteractionError:
             rest = None
         if rest is None:
             this.nbytes, this.update_nbytes = counted_bytes

@@ -227,7 +227,7 @@ class ManagementAPI:
                 if isinstance(reason, ssl.SSLCertVerificationError):
                     has_refused_certificate = True
                     reason = f"its certificate is refused: {reason.verify_message.rstrip('.')}"
-            except (ValueError, http.client.InvalidURL):  # its text may have the password of a proxy
+            except ValueError, http.client.InvalidURL:  # its text may have the password of a proxy
                 reason = "this URL, or the proxy's URL in http_proxy or https_proxy, is not valid"
             except http.client.HTTPException:
                 reason = "the answer is not complete HTTP; this may be the port for AMQP or TLS"

@@ -42,7 +42,7 @@ def _shown(url: BrokerURL, host: str, port: int) -> Certificate | None:
             context.wrap_socket(plain, server_hostname=url.options.get("server_name", host)) as secure,
         ):
             return Certificate.of(secure.getpeercert(binary_form=True) or b"")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -5,19 +5,17 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import ErrorHandlingStrategy, TaskInvocation
-from roleml.shared.collections.merger import KeyValueMerger, MergedValue, ValueMerger, as_kv_merger
+from roleml.shared.collections.merger import KeyValueMerger, ValueMerger, as_kv_merger
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import RoleMLError
 from roleml.shared.executors import waiting
 
 logger = logging.getLogger(__name__)
 
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 #: Converts a pushed pair to the pair to merge. Raises `FilteredOut` for a value that must not be merged.
 DataFilter = Callable[[Any, Any], tuple[Any, Any]]
@@ -63,7 +61,7 @@ def _listed(keys: Iterable[Any]) -> str:
     return ", ".join(map(str, keys))
 
 
-class AsynchronousKeyValueMerger(KeyValueMerger[Key, Value, MergedValue]):
+class AsynchronousKeyValueMerger[Key, Value, MergedValue](KeyValueMerger[Key, Value, MergedValue]):
     """A thread-safe merger that returns the merged value once the values of all targets have arrived.
 
     Values go through `data_filter` (in the pushing threads, at once) and then into `merger`, one at a time.
@@ -243,7 +241,9 @@ class TaskResultFilter:
         return source
 
 
-class TaskResultCollector(AsynchronousKeyValueMerger[RoleInstanceID, TaskInvocation, MergedValue]):
+class TaskResultCollector[MergedValue](
+    AsynchronousKeyValueMerger[RoleInstanceID, TaskInvocation, MergedValue]
+):
     """A merger for the results of tasks. Pass its `push` as `on_result` to `Role.call_task_group`.
 
     It may receive results before that call returns. `on_error` works as in `TaskResultFilter`.

@@ -293,7 +293,7 @@ def _optimizer_rules(epoch: Epoch) -> tuple[UpdateRule, ...] | None:
         if unknown:
             warn_of_misspelt(unknown, epoch.weights.options)
         return tuple(rule.with_options(epoch.options, epoch.weights.options) for rule in epoch.weights.rules)
-    except (TypeError, ValueError):  # the optimiser itself will raise it for this client
+    except TypeError, ValueError:  # the optimiser itself will raise it for this client
         return None
 
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as NotYet  # not the built-in one in Python 3.10
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -31,11 +31,10 @@ from roleml.shared.collections.merger import (
     ListValueMerger,
 )
 
-T = TypeVar("T")
 CLIENTS = [RoleInstanceID(f"client{i}", "trainer") for i in range(5)]
 
 
-def in_thread(func: Callable[..., T], *args: Any, **kwargs: Any) -> Future[T]:
+def in_thread[T](func: Callable[..., T], *args: Any, **kwargs: Any) -> Future[T]:
     future: Future[T] = Future()
 
     def run() -> None:
