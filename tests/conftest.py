@@ -51,8 +51,8 @@ pytest_plugins = [
     "tests.warm.fixtures",
 ]
 
-# These tests need Wine or Python 3.14. So they run only if their folder is named, as by `make test-windows`.
-collect_ignore = ["windows", "newest_python"]
+# These tests need Wine. So they run only if their folder is named, as by `make test-windows`.
+collect_ignore = ["windows"]
 
 os.environ.setdefault("MPLBACKEND", "Agg")
 # Several tests run at the same time. With more threads, torch wastes most of the processor's time on waiting.

@@ -226,7 +226,7 @@ def test_timeouts_do_not_use_the_time_of_day() -> None:
 
 
 def test_only_one_module_asks_python_for_a_signature() -> None:
-    """From Python 3.14 on, these functions fail on an annotation that only a type checker can evaluate."""
+    """These functions fail on an annotation that only a type checker can evaluate."""
     plain_calls = re.compile(
         r"inspect\.(signature|getfullargspec|getcallargs|get_annotations|getmembers)\(|Signature\.from_callable\("
         r"|from inspect import .*\b(signature|getfullargspec|getcallargs|get_annotations|getmembers)\b"

@@ -9,6 +9,7 @@ import json
 import re
 import shlex
 import signal
+import tomllib
 from functools import cache
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
@@ -284,7 +285,7 @@ def test_every_command_in_the_manual_is_valid(tmp_path: Path, monkeypatch: pytes
     monkeypatch.chdir(tmp_path)
     Path("devices.txt").write_text("sensor001", encoding="utf-8")  # the parser reads `--sites @devices.txt`
     targets = re.findall(r"^([a-z-]+):.*##", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE)
-    extras = tomllib_extras()
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["optional-dependencies"]
     root_parser = parser()
     seen = 0
     for page in PAGES:
@@ -304,13 +305,6 @@ def test_every_command_in_the_manual_is_valid(tmp_path: Path, monkeypatch: pytes
             elif "/" in program:
                 assert (ROOT / program).exists(), f"{page.name}: {program}"
     assert seen > 50
-
-
-def tomllib_extras() -> set[str]:
-    """Return the extras of pyproject.toml. Python 3.10 has no tomllib."""
-    text = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
-    section = text.split("[project.optional-dependencies]")[1].split("\n[")[0]
-    return set(re.findall(r"^(\w+) = ", section, re.MULTILINE))
 
 
 SECTIONS = {"federated": TRAINING, "fleet": FLEET, "sweep": SWEEP}

@@ -259,8 +259,7 @@ def test_a_traceback_ends_with_a_reference_to_the_page() -> None:
     error = CallerError("no such round")
     assert str(error) == "no such round"  # without the reference, since the text is sent and compared
     assert error.__notes__ == [pointer(["RML-R002"])]
-    if hasattr(error, "add_note"):  # only Python 3.11 and later print notes
-        assert traceback.format_exception(error)[-1].strip() == error.__notes__[0]
+    assert traceback.format_exception(error)[-1].strip() == error.__notes__[0]
 
 
 def test_several_problems_refer_to_several_pages() -> None:

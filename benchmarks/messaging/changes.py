@@ -23,6 +23,7 @@ import os
 import statistics
 import tempfile
 from collections.abc import Iterable, Iterator
+from compression import zstd
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
@@ -35,11 +36,6 @@ from benchmarks.messaging.raw_pika import cpu_s
 from benchmarks.rows import Row, at_most, report, write
 from tests.broker.node import Node
 from tests.faults.proxy import Proxy
-
-try:
-    from compression import zstd
-except ImportError:  # before Python 3.14
-    from backports import zstd
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 PROCESSES = 3

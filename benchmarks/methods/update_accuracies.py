@@ -3,7 +3,7 @@
     python -m benchmarks.methods.update_accuracies
 
 Each row is the mean of three runs of examples/updates/config.yaml. This needs
-the extras `mnist` and `zstd`.
+the extra `mnist`.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ import os
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Unpack, cast
 
 from roleml.core.builders.value_types import Field, Record, without_empty
 from roleml.experiments.lifecycle import begin_run
@@ -37,8 +37,6 @@ from roleml.simulation import Experiment, Outcome, run
 from roleml.simulation.front_end import FrontEnd
 
 if TYPE_CHECKING:
-    from typing import Unpack  # type checkers bring it along; `typing` has it from Python 3.11 on
-
     from roleml.federated.on_sites import HubCall
 
 

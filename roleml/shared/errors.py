@@ -21,18 +21,13 @@ def pointer(codes: Iterable[str]) -> str:
     return f"[{several[0]}] more: roleml explain {several[0]}{more}"
 
 
-def add_note(error: BaseException, note: str) -> None:
-    """Add a line that is shown below the error, as `add_note` does on Python 3.11."""
-    vars(error)["__notes__"] = [*getattr(error, "__notes__", ()), note]
-
-
 @contextmanager
 def noted(note: str) -> Iterator[None]:
     """Add a note to exceptions raised in the block. For errors of other code, which must not be replaced."""
     try:
         yield
     except Exception as error:
-        add_note(error, note)
+        error.add_note(note)
         raise
 
 
@@ -63,14 +58,12 @@ class RoleMLError(Exception):
     """Base class of all errors of RoleML.
 
     ``str()`` is the message alone, because messages are sent to callers and become part of other messages.
-    The code is in a note below it. Python prints notes in tracebacks from 3.11 on; the command line always
-    prints them.
+    The code is in a note below it, which tracebacks and the command line print.
     """
 
     code: ClassVar[str] = ""
     #: True if the error ends work that was cancelled, so that code which tolerates failures must pass it on
     is_cancellation: ClassVar[bool] = False
-    __notes__: list[str]
 
     def __new__(cls, *args: Any, **kwargs: Any) -> RoleMLError:
         # here, and not in __init__: the __init__ of other base classes, such as OSError, has another

@@ -1,8 +1,8 @@
 """The signatures and annotations of functions and classes. The package reads signatures only here.
 
-From Python 3.14 on, an annotation is evaluated when somebody reads it. So it may name a class that is defined
-further down, or imported only for type checkers, and `inspect.signature` then raises NameError. The functions
-here give strings in that case, just as `from __future__ import annotations` would.
+An annotation is evaluated when somebody reads it. So it may name a class that is defined further down, or
+imported only for type checkers, and `inspect.signature` then raises NameError. The functions here give
+strings in that case, just as `from __future__ import annotations` would.
 """
 
 from __future__ import annotations

@@ -54,22 +54,11 @@ def poll_s(interval_s: float) -> float:
     return threading.TIMEOUT_MAX if is_clock_virtual() else interval_s
 
 
-def take_within[T](items: queue.SimpleQueue[T], timeout_s: float | None) -> T:
-    """Return the next item of a queue, or raise `queue.Empty` after the timeout.
-
-    Before Python 3.13, `get` waits forever if its timeout passes while it takes the queue's free lock.
-    A failed `get_nowait` leaves that lock taken. That is not enough if another reader takes the next item.
-    """
-    with contextlib.suppress(queue.Empty):
-        return items.get_nowait()
-    return items.get(timeout=timeout_s)
-
-
 def take[T](items: queue.SimpleQueue[T]) -> T:
     """Wait for the next item, and return it."""
     while True:
         with contextlib.suppress(queue.Empty):
-            return take_within(items, poll_s(LOOK_S))
+            return items.get(timeout=poll_s(LOOK_S))
 
 
 def first_result[T](*futures: Future[T]) -> T:
@@ -98,5 +87,5 @@ class Milestone:
     def wait(self) -> None:
         while not self._reached:
             with contextlib.suppress(queue.Empty):
-                take_within(self._news, poll_s(LOOK_S))
+                self._news.get(timeout=poll_s(LOOK_S))
                 self._news.put(None)  # for the others; if a signal prevents this, they look again soon

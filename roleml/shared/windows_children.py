@@ -24,8 +24,6 @@ assert sys.platform == "win32"
 
 from roleml.shared import win32  # noqa: E402  # type checkers for other systems stop at the assertion
 
-#: Before Python 3.13, `connection.wait` takes at most 63 pipes.
-_MOST_PIPES = 60
 #: Windows has no negative exit codes, so those for signals arrive as the largest unsigned ones.
 _EXIT_CODES = 1 << 32
 _MOST_SIGNALS = 64
@@ -127,11 +125,8 @@ def output_pipe(chunk_bytes: int) -> tuple[connection.PipeConnection, connection
 
 
 def wait(pipes: Sequence[Any], timeout_s: float) -> list[Any]:
-    """Work like `connection.wait`, for any number of pipes."""
+    """Work like `connection.wait`, which on Windows does not wait without any pipe."""
     if not pipes:
         time.sleep(timeout_s)
         return []
-    ready = []
-    for start in range(_MOST_PIPES, len(pipes), _MOST_PIPES):
-        ready += connection.wait(pipes[start : start + _MOST_PIPES], 0)
-    return ready + connection.wait(pipes[:_MOST_PIPES], 0 if ready else timeout_s)
+    return connection.wait(pipes, timeout_s)

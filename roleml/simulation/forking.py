@@ -81,7 +81,7 @@ def fork() -> int:
         with suppress(AttributeError, OSError, ValueError):  # it is None or closed
             stream.flush()  # type: ignore[union-attr]  # see above
     with warnings.catch_warnings():
-        # Python 3.12 warns of any other thread, even that of the allocator.
+        # Python warns of any other thread, even that of the allocator.
         warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning)
         return os.fork()
 

@@ -16,7 +16,6 @@ from roleml.core.role.elements import ElementImplementation, Factory
 from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, Message, Payloads, TaskInvocation
-from roleml.shared.errors import add_note
 from roleml.shared.interfaces import Runnable
 from roleml.shared.suggestions import did_you_mean
 from roleml.testing.private_actors import PrivateActors
@@ -163,7 +162,7 @@ def hosted[R: Role](
         has_finished = actors.finish_work()
     except BaseException as error:
         for text, _ in actors.stop(breaks_off=True):
-            add_note(error, text)
+            error.add_note(text)
         raise
     actors.end(breaks_off=not has_finished)
 

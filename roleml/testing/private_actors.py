@@ -32,7 +32,6 @@ from roleml.core.status import StatusControl
 from roleml.messaging.envelope import Kind
 from roleml.messaging.requests import Pending
 from roleml.shared.deadline import Deadline
-from roleml.shared.errors import add_note
 from roleml.shared.interfaces import Runnable
 from roleml.shared.units import counted
 
@@ -106,7 +105,7 @@ class PrivateActors:
             self._raised += [error for _, error in new]
             first = new[0][1]
             for text, _ in new:
-                add_note(first, text)
+                first.add_note(text)
             raise first
 
     def await_member_handlers(self) -> None:

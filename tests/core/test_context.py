@@ -199,7 +199,6 @@ def test_a_view_is_a_snapshot_and_the_unsafe_set_is_live() -> None:
     assert unsafe == {A, B}
 
 
-@pytest.mark.filterwarnings("ignore:Sampling from a set:DeprecationWarning")  # only Python 3.10 warns
 def test_a_view_can_be_sampled_reproducibly() -> None:
     clients = [RoleInstanceID(f"client{i}", "trainer") for i in range(20)]
     views = [Relationships({"trainer": clients}).get_relationship_view("trainer") for _ in range(2)]

@@ -6,7 +6,6 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from concurrent.futures import TimeoutError as NotYet  # not the built-in one in Python 3.10
 from typing import Any
 
 import pytest
@@ -739,7 +738,7 @@ def test_parallel_operations_run_one_after_the_other() -> None:
     pausing = in_thread(control.pause)
     until(lambda: control.status is Status.PAUSING)
     resuming = in_thread(control.ready)
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         resuming.result(0.02)
     assert control.status is Status.PAUSING
     ticket.stop()
@@ -780,7 +779,7 @@ def test_a_locked_status_does_not_change() -> None:
     control = control_in(Status.READY)
     with control.lock_status_for_execute(Status.READY | Status.PAUSED):
         pausing = in_thread(control.pause)
-        with pytest.raises(NotYet):
+        with pytest.raises(TimeoutError):
             pausing.result(0.02)
         assert control.is_ready
     pausing.result(120)
@@ -798,7 +797,7 @@ def test_locking_the_status_inside_an_execution_does_not_block() -> None:
     with control.acquire_execution():
         with control.lock_status_for_execute(Status.READY):
             pausing = in_thread(control.pause)
-            with pytest.raises(NotYet):
+            with pytest.raises(TimeoutError):
                 pausing.result(0.02)
             assert control.is_ready
         until(lambda: control.status is Status.PAUSING)

@@ -12,7 +12,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.context import ActorProfile, Context
-from roleml.shared.waiting import Milestone, first_result, take, take_within
+from roleml.shared.waiting import Milestone, first_result, take
 from tests.actors import DEADLINE_S, in_thread
 
 
@@ -58,14 +58,3 @@ def test_the_first_result_is_returned_and_the_first_error_raised() -> None:
     assert first_result(open_one, done, failed) == 1
     with pytest.raises(ValueError, match="no"):
         first_result(open_one, failed, done)
-
-
-@pytest.mark.parametrize("timeout_s", [0, 1e-9])
-def test_a_timeout_that_passes_at_once_ends_the_wait(timeout_s: float) -> None:
-    """With a plain `get`, some of these waits never end before Python 3.13."""
-    items = queue.SimpleQueue()
-    for number in range(5000):
-        items.put(number)
-        assert take_within(items, timeout_s) == number
-        with pytest.raises(queue.Empty):
-            take_within(items, timeout_s)

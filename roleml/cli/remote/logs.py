@@ -19,7 +19,6 @@ from roleml.runs.log_times import log_time
 from roleml.shared.interruptions import Interruption
 from roleml.shared.printable import printable, strict_json
 from roleml.shared.units import counted
-from roleml.shared.waiting import take_within
 
 if TYPE_CHECKING:
     from roleml.cli.remote.listeners import LogListener
@@ -133,7 +132,7 @@ def _follow(
                 _tell_who(actor, new, len(followed))
             look_s = now + LOOK_S
         try:
-            lines = take_within(listener.arrived, max(0.0, min(look_s, end_s or look_s) - now))
+            lines = listener.arrived.get(timeout=max(0.0, min(look_s, end_s or look_s) - now))
         except queue.Empty:
             pass
         else:

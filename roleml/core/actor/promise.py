@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
-from concurrent.futures import TimeoutError as NotYet  # not the built-in one on Python 3.10
 from typing import Any
 
 from roleml.core.role.exceptions import (
@@ -55,7 +54,7 @@ class Promise(TaskInvocation):
     def exception(self, timeout: float | None = None) -> Exception | None:
         try:
             error = self._future.exception(timeout)
-        except NotYet:
+        except TimeoutError:
             raise TaskResultTimeoutError(f"no result of {self._description} within {timeout} s") from None
         return error if isinstance(error, Exception) else None
 

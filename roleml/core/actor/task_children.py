@@ -54,7 +54,7 @@ def _stems_from_lost_worker(error: BaseException | None) -> bool:
 
 
 def _may_have_lost_child(error: BaseException, ended_before: object) -> bool:
-    if not hasattr(os, "waitid"):  # Windows, and macOS before Python 3.13
+    if not hasattr(os, "waitid"):  # Windows
         return _stems_from_lost_worker(error) or ended_children() != ended_before
 
     def has_ended() -> bool:

@@ -23,7 +23,7 @@ from pathlib import Path
 from traceback import extract_tb
 from typing import TYPE_CHECKING, Any
 
-from roleml.shared.errors import RoleMLError, add_note, pointer
+from roleml.shared.errors import RoleMLError, pointer
 from roleml.shared.printable import without_passwords
 
 if TYPE_CHECKING:
@@ -159,7 +159,7 @@ def placed(path: KeyPath, marks: Marks | None, kind: type[Exception] = Exception
     except kind as error:
         if not isinstance(error, ConfigError):
             place = f"{marks.key(path)}: " if marks is not None else ""
-            add_note(error, f"configured at {place}{dotted(path)}")
+            error.add_note(f"configured at {place}{dotted(path)}")
         raise
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from compression import zstd
 from typing import Any, ClassVar
 
 import numpy as np
 
 from roleml.library.updates.rows import LazyRow, Row, blocks_of
 from roleml.library.updates.step import Array, Stage, Step, Transfer
-from roleml.shared.extras import install_command
 
 #: Smaller arrays are left as they are.
 LEAST_BYTES = 128
@@ -21,22 +21,13 @@ _MOST_EXTRAS = 4
 
 
 class Zstd(Step):
-    """Compress with Zstandard (RFC 8878), which needs the extra `zstd` before Python 3.14.
+    """Compress with Zstandard (RFC 8878).
 
     This also compresses the values that other steps add, such as positions.
     """
 
     stage: ClassVar[Stage] = Stage.PACK
     _reads_blocks = True
-
-    def __init__(self) -> None:
-        try:
-            from compression import zstd
-        except ModuleNotFoundError as error:
-            raise ModuleNotFoundError(
-                f"the step 'zstd' needs the extra of this name: {install_command('zstd')}"
-            ) from error
-        self._zstd: Any = zstd
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
         transfer.extras[:] = [self._packed(extra) for extra in transfer.extras]
@@ -60,7 +51,7 @@ class Zstd(Step):
             return [self._packed(each) for each in value]
         if not isinstance(value, np.ndarray | LazyRow) or value.size * value.dtype.itemsize < LEAST_BYTES:
             return value
-        packed = np.frombuffer(self._zstd.compress(_byte_planes(value), level=LEVEL), np.uint8)
+        packed = np.frombuffer(zstd.compress(_byte_planes(value), level=LEVEL), np.uint8)
         return {"zstd": packed, "type": value.dtype.str, "size": len(value)}
 
     def _unpacked(self, value: Any, most: int) -> Any:
@@ -75,8 +66,8 @@ class Zstd(Step):
         if not 0 <= nbytes <= most:
             raise ValueError(f"an array of {nbytes} bytes is too large for this model")
         try:
-            planes = self._zstd.ZstdDecompressor().decompress(packed, max_length=nbytes)
-        except self._zstd.ZstdError as error:
+            planes = zstd.ZstdDecompressor().decompress(packed, max_length=nbytes)
+        except zstd.ZstdError as error:
             raise ValueError(f"an array cannot be decompressed: {error}") from error
         array: Array = np.frombuffer(planes, np.uint8).reshape(-1, size).T.copy().view(kind).reshape(-1)
         return array

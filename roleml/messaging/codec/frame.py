@@ -23,14 +23,8 @@ _PREFIX = struct.Struct("<4sHIQ")
 _HUGE_BYTES = 32 * 1024 * 1024  # where glibc stops to keep freed memory
 
 
-class _WeaklyReferable:
-    """A base that allows weak references to a dataclass with slots. Python 3.10 has no option for that."""
-
-    __slots__ = ("__weakref__",)
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Body(_WeaklyReferable):
+@dataclass(frozen=True, slots=True, weakref_slot=True, eq=False)
+class Body:
     """An encoded value: a small header, and the memory of its arrays.
 
     The buffers of a body from `Codec.encode` are views of the sender's memory. Until `snapshot`, they show

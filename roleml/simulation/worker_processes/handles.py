@@ -29,7 +29,7 @@ from roleml.messaging.lines import Line
 from roleml.messaging.link import Gateway, ObjectSocket
 from roleml.shared.errors import RoleMLError
 from roleml.shared.units import some_of
-from roleml.shared.waiting import take, take_within
+from roleml.shared.waiting import take
 from roleml.simulation.actors.feed import Logged
 from roleml.simulation.actors.host import Returned, Stopped
 from roleml.simulation.python_child import EXIT_S, STOP_AFTER_FAILURE_S, PythonChild, describe_exit
@@ -62,7 +62,7 @@ class Answer:
         if timeout_s is None:
             value, error = take(self._outcome)
         else:
-            value, error = take_within(self._outcome, timeout_s)
+            value, error = self._outcome.get(timeout=timeout_s)
         if error is not None:
             raise error
         return value

@@ -5,7 +5,6 @@ from __future__ import annotations
 import queue
 import threading
 import traceback
-from concurrent.futures import TimeoutError as NotYet
 from typing import Any
 
 import pytest
@@ -601,7 +600,7 @@ def test_calls_of_a_paused_role_wait_until_it_is_ready(probe: Probe, actors: Act
     calls = [in_thread(probe.call, "shop", "price-of", {"item": "tea"}) for _ in range(3)]
     tasks = [in_thread(probe.call_task, "shop", "deliver") for _ in range(3)]
     for waiting in [*calls, *tasks]:
-        with pytest.raises(NotYet):
+        with pytest.raises(TimeoutError):
             waiting.result(0.01)
     control.ready()
     assert [call.result(DEADLINE_S) for call in calls] == [3, 3, 3]
@@ -617,7 +616,7 @@ def test_calls_of_a_paused_role_fail_when_it_ends(probe: Probe, actors: Actors) 
         in_thread(lambda: probe.call_task("shop", "deliver").result()),
     ]
     for waiting in calls:
-        with pytest.raises(NotYet):
+        with pytest.raises(TimeoutError):
             waiting.result(0.01)
     server.stop_role("shop")
     for waiting in calls:

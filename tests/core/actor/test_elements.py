@@ -7,7 +7,6 @@ import pickle
 import threading
 import typing
 from collections.abc import Callable, Iterable
-from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import IO, Any, Protocol, Union, runtime_checkable
@@ -619,7 +618,7 @@ def test_finalizing_waits_for_a_constructor_until_the_deadline(timeout_s: float 
     deadline = Deadline(timeout_s)
     finalized = in_thread(elements.finalize, "worker", deadline)
     if timeout_s is None:
-        with pytest.raises(futures.TimeoutError):
+        with pytest.raises(TimeoutError):
             finalized.result(0.05)
         deadline.shorten(0)
     finalized.result(DEADLINE_S)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import queue
 import threading
-from concurrent.futures import TimeoutError as NotYet
 from decimal import Decimal
 from typing import Any
 
@@ -141,7 +140,7 @@ def test_an_emit_of_a_paused_role_waits(probe: Probe, emitter: Emitter) -> None:
     probe.subscribe(SOURCE, "news", probe.note)
     status_of(emitter).pause()
     emit = in_thread(emitter.news.emit, {"n": 1})
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         emit.result(0.01)
     assert probe.seen.empty()
     status_of(emitter).ready()
@@ -508,7 +507,7 @@ def test_a_paused_role_unsubscribes_when_it_is_ready(probe: Probe, emitter: Emit
     probe.subscribe(SOURCE, "news", probe.note)
     status_of(probe).pause()
     end = in_thread(probe.unsubscribe, SOURCE, "news")
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         end.result(0.01)
     status_of(probe).ready()
     end.result(DEADLINE_S)
@@ -802,7 +801,7 @@ def test_running_handlers_of_an_ending_subscriber_are_awaited(actors: Actors, em
     emitter.news.emit()
     gate.entered()
     ending = in_thread(actor.stop_role, "probe")
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         ending.result(0.01)
     emitter.news.emit()
     gate.open()

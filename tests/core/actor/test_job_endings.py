@@ -15,6 +15,7 @@ import pytest
 import roleml.essentials as rml
 from roleml.core.actor.actor import failures_of
 from roleml.core.actor.senders import value_sender, worker_pool
+from roleml.core.actor.senders.worker_pool import _Window
 from roleml.shared.interruptions import StopSignals
 from roleml.testing import hosted
 from tests.actors import DEADLINE_S, in_thread, wait_until
@@ -104,7 +105,7 @@ def test_jobs_that_have_finished_or_came_after_the_run_give_no_warning(actors, c
 
 def test_the_jobs_of_a_map_that_was_left_give_no_warning(actors, caplog, monkeypatch):
     def run(role):
-        with pytest.raises(concurrent.futures.TimeoutError):
+        with pytest.raises(TimeoutError):
             next(role.workers.map("hold", [{"n": 0}, {"n": 1}], timeout=0))
 
     leave_pool, late = worker_pool._leave_pool, queue.SimpleQueue()
@@ -326,12 +327,14 @@ def test_map_yields_all_results_if_the_callbacks_of_its_futures_are_late(actors,
         future.when_done = late.put
         return future
 
-    def take_after_late_callback(items, timeout_s):
+    any_job_ends_within = _Window._any_job_ends_within
+
+    def wait_after_late_callback(jobs, timeout_s):
         late.get(timeout=DEADLINE_S)(None)
-        return items.get(timeout=timeout_s)
+        return any_job_ends_within(jobs, timeout_s)
 
     monkeypatch.setattr(pool._sender, "submit", submit_and_finish)
-    monkeypatch.setattr("roleml.core.actor.senders.worker_pool.take_within", take_after_late_callback)
+    monkeypatch.setattr(_Window, "_any_job_ends_within", wait_after_late_callback)
     assert list(pool.map("square", ({"n": n} for n in range(20)))) == [n * n for n in range(20)]
 
 
@@ -340,7 +343,7 @@ def test_map_raises_at_its_timeout_and_cancels_the_other_jobs(actors):
     role = boss(actors, "a")
     assert list(role.workers.map("square", [{"n": 3}], timeout=DEADLINE_S)) == [9]
     results = role.workers.map("hold", ({"n": n} for n in itertools.count()), timeout=0.05)
-    with pytest.raises(concurrent.futures.TimeoutError, match=r"a job of 'hold' in lab/boss\.workers"):
+    with pytest.raises(TimeoutError, match=r"a job of 'hold' in lab/boss\.workers"):
         next(results)
     wait_until(lambda: not role.workers._sender._queue.jobs())
     worker.released.set()
@@ -351,7 +354,7 @@ def test_a_wait_for_a_result_ends_at_its_timeout_and_may_be_repeated(actors):
     future = boss(actors, "a").workers.submit("hold", {"n": 0})
     worker.next_start()
     for timeout in (0, 0.01):
-        with pytest.raises(concurrent.futures.TimeoutError, match="which is at a/worker"):
+        with pytest.raises(TimeoutError, match="which is at a/worker"):
             future.result(timeout)
     worker.released.set()
     assert result(future) == ("a", 0)

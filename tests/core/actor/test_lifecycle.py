@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import threading
-from concurrent.futures import TimeoutError as NotYet
 from typing import Any
 
 import pytest
@@ -159,7 +158,7 @@ def test_run_blocks_until_stop_and_then_returns_promptly(actors: Actors) -> None
     actor = actors.make("A")
     running = in_thread(actor.run)
     wait_until(lambda: actor.role_status_manager.ctrl("actor").is_ready)
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         running.result(0.01)
     actor.stop()
     running.result(2)
@@ -259,7 +258,7 @@ def test_stopping_a_role_waits_for_its_handlers(actors: Actors) -> None:
     call = in_thread(probe.call, "slow", "wait")
     slow.gate.entered()
     stopping = in_thread(actor.stop_role, "slow")
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         stopping.result(0.01)
     slow.gate.open()
     stopping.result(DEADLINE_S)
@@ -420,7 +419,7 @@ def test_parallel_calls_of_stop_return_when_the_actor_has_stopped(actors: Actors
     slow.gate.entered()
     stopping = [in_thread(actor.stop) for _ in range(3)]
     for each in stopping:
-        with pytest.raises(NotYet):
+        with pytest.raises(TimeoutError):
             each.result(0.01)
     slow.gate.open()
     for each in stopping:
@@ -633,7 +632,7 @@ def test_waiting_calls_of_a_paused_role_do_not_run_when_it_ends(actors: Actors) 
     control = actor.role_status_manager.ctrl("slow")
     control.pause()
     call = in_thread(probe.call, at("A/slow"), "wait")
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         call.result(0.01)
     actor.stop()
     with pytest.raises((HandlerError, CallerError)):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import queue
 import threading
-from concurrent.futures import TimeoutError as NotYet
 from typing import Any
 
 import pytest
@@ -114,7 +113,7 @@ def test_ending_the_role_waits_for_run_to_return(actors: Actors) -> None:
     assert stubborn.started.wait(DEADLINE_S)
     ending = in_thread(actor.stop_role, "stubborn")
     wait_until(lambda: stubborn.calls == ["run", "stop"])
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         ending.result(0.01)
     stubborn.stopped.set()
     ending.result(DEADLINE_S)
@@ -309,7 +308,7 @@ def test_a_role_with_stop_gets_its_results(actors: Actors) -> None:
     slow.gate.entered()
     stopping = in_thread(actor.stop)
     assert orderly.stopping.wait(DEADLINE_S)
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         stopping.result(0.01)
     slow.gate.open()
     stopping.result(DEADLINE_S)

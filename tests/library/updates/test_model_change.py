@@ -67,7 +67,7 @@ def advance(steps, model, proposed, lost=None, number=0):
         (SMALL, np.float32, MOST_IN_ONE_PIECE + 10),
         (["delta", "half"], np.float32, 1000),
         (["random-k", "int4"], np.float32, 1000),
-        pytest.param(["int4", "zstd"], np.float32, 1000, marks=pytest.mark.extra),
+        (["int4", "zstd"], np.float32, 1000),
     ],
 )
 def test_a_client_gets_the_bits_of_the_server_and_no_part_of_a_change_vanishes(steps, dtype, size):
@@ -136,13 +136,10 @@ GAPS, SCALES = np.zeros(100, np.uint8), np.ones(1, np.float32)
         ({"others": []}, "0 values beside"),
         ({"others": [np.ones(6), 1, None, None, []]}, "'mean' has the shape"),
         ({"others": [np.full(5, np.inf), 1, None, None, []]}, "'mean' has values that are not finite"),
-        pytest.param(
-            {"steps": [step("zstd")], "extras": [["<f4", 1 << 40]]}, "too large", marks=pytest.mark.extra
-        ),
-        pytest.param(
+        ({"steps": [step("zstd")], "extras": [["<f4", 1 << 40]]}, "too large"),
+        (
             {"steps": [step("top-k"), step("zstd")], "extras": [[{"type": "<f8", "size": 1000}] * 5, None]},
             "arrays of 40000 bytes are too large",
-            marks=pytest.mark.extra,
         ),
     ],
 )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from types import SimpleNamespace
 from typing import Any
 
@@ -162,14 +161,6 @@ def test_a_small_update_does_not_become_a_huge_array() -> None:
     hostile = Packed(steps, packed.values, [None, ["<f4", 10**12]], packed.others)
     with pytest.raises(ValueError, match="4000000000000 bytes is too large for this model"):
         Pipeline(steps).unpack(hostile, known, role(SERVER), CLIENT)
-
-
-def test_a_missing_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    module = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
-    monkeypatch.setitem(sys.modules, module, None)
-    monkeypatch.delattr(module, raising=False)
-    with pytest.raises(ModuleNotFoundError, match=r"pip install .roleml\[zstd\]"):
-        Pipeline(["zstd"])
 
 
 def test_each_step_of_the_library_is_tested_here() -> None:

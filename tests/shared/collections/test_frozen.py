@@ -71,7 +71,6 @@ def test_it_is_immutable() -> None:
     assert not hasattr(ordered, "add")
 
 
-@pytest.mark.filterwarnings("ignore:Sampling from a set:DeprecationWarning")  # only Python 3.10 warns
 @given(st.lists(st.integers(), min_size=1), st.integers(), st.data())
 def test_it_is_sampled_like_a_list_of_its_members(items: list[int], seed: int, data: st.DataObject) -> None:
     ordered = OrderedFrozenSet(items)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from concurrent import futures
 from concurrent.futures import CancelledError, Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
@@ -62,7 +61,7 @@ class JobFuture(Future[Any]):
     def _ends_within(self, timeout_s: float) -> bool:
         try:
             super().exception(timeout_s)
-        except futures.TimeoutError:
+        except TimeoutError:
             return False
         return True
 
@@ -81,7 +80,7 @@ class JobFuture(Future[Any]):
         describe = self.describe
         job = "a job" if describe is None else describe()
         if deadline.exhausted:
-            raise futures.TimeoutError(f"the time has run out for {job}")
+            raise TimeoutError(f"the time has run out for {job}")
         deadline.report(logger, "waiting for %s", job)
 
     def when_done(self, callback: Callable[[Any], object]) -> None:

@@ -22,7 +22,7 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, Message, Payloads
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
-from roleml.shared.waiting import LOOK_S, poll_s, take_within
+from roleml.shared.waiting import LOOK_S, poll_s
 
 #: For each slot of the relationship, `map` has at most this many unfinished jobs.
 UNFINISHED_PER_SLOT = 2
@@ -95,7 +95,7 @@ class WorkerPool(SenderDeclaration[JobSender]):
         jobs are cancelled.
 
         Raises:
-            concurrent.futures.TimeoutError: in the loop, if the next result is still missing `timeout`
+            TimeoutError: in the loop, if the next result is still missing `timeout`
                 seconds after this call.
         """
         if isinstance(jobs, Mapping | Message | str):
@@ -245,7 +245,7 @@ class _Window:
 
     def _any_job_ends_within(self, timeout_s: float) -> bool:
         try:
-            take_within(self._finished, timeout_s)
+            self._finished.get(timeout=timeout_s)
         except queue.Empty:
             return False
         self._unfinished -= 1

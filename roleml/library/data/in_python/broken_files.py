@@ -9,8 +9,6 @@ from pathlib import PurePath
 from types import FrameType
 from typing import Any
 
-from roleml.shared.errors import add_note
-
 _MOST_FILES = 3
 
 
@@ -24,7 +22,7 @@ def note_broken_files(error: Exception) -> None:
     paths = dict.fromkeys(str(value) for value in values if isinstance(value, str | PurePath))
     files = list(filter(os.path.isfile, paths))
     if files:
-        add_note(error, f"the failed code was probably reading {' or '.join(files[:_MOST_FILES])}")
+        error.add_note(f"the failed code was probably reading {' or '.join(files[:_MOST_FILES])}")
 
 
 def _entries_of_item(frame: FrameType) -> Iterator[Any]:

@@ -19,7 +19,6 @@ from roleml.library.data.common.workers import Workers
 from roleml.library.data.in_python.broken_files import note_broken_files
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import LABELS, Inputs
-from roleml.shared.errors import add_note
 
 #: a sampler that draws each item this often in a pass is taken for endless
 _MAX_DRAWS_PER_ITEM = 100
@@ -182,7 +181,7 @@ class Items:
             try:
                 items.append(self.dataset[index])
             except Exception as error:
-                add_note(error, f"this read the item with the index {index} of {type(self.dataset).__name__}")
+                error.add_note(f"this read the item with the index {index} of {type(self.dataset).__name__}")
                 note_broken_files(error)
                 raise
         return items

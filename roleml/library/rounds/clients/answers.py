@@ -25,7 +25,7 @@ from roleml.messaging.envelope import STOPPING, remark_of
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting, waiting_in_run
 from roleml.shared.units import counted, some_of
-from roleml.shared.waiting import poll_s, take_within
+from roleml.shared.waiting import poll_s
 
 #: the pause before an unreachable client is called again
 ASK_AGAIN_S = 1.0
@@ -247,7 +247,7 @@ class Answers:
             wait_s = min([deadline.next_wait_s(), *self._timer_delays_s()])
             try:
                 with self._waiting():
-                    client, news, at_s = take_within(self._arrived, wait_s)
+                    client, news, at_s = self._arrived.get(timeout=wait_s)
             except queue.Empty:
                 now = time.monotonic()
                 exhausted = deadline.exhausted

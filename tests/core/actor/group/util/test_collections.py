@@ -5,7 +5,6 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from concurrent.futures import TimeoutError as NotYet  # not the built-in one in Python 3.10
 from typing import Any
 
 import pytest
@@ -129,7 +128,7 @@ def test_the_result_waits_for_the_last_target() -> None:
     merger = dict_of("a", "b")
     result = in_thread(merger.result)
     merger.push("a", 1)
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         result.result(0.02)
     merger.push("b", 2)
     assert result.result(120) == {"a": 1, "b": 2}
@@ -262,7 +261,7 @@ def test_an_error_in_push_ends_the_wait_for_the_result() -> None:
     )
     merger.push("a", 1)
     result = in_thread(merger.result)
-    with pytest.raises(NotYet):
+    with pytest.raises(TimeoutError):
         result.result(0.02)
     with pytest.raises(TypeError):
         merger.push("b", "text")

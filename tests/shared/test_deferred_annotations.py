@@ -1,7 +1,6 @@
-"""From Python 3.14 on, an annotation may name a later class, or an import for type checkers.
+"""An annotation may name a later class, or an import for type checkers.
 
-Unlike all others, this file has no `__future__` import, which would turn its annotations into strings. So
-older Pythons cannot import it, and only `make test-newest-python` runs it.
+Unlike all others, this file has no `__future__` import, which would turn its annotations into strings.
 """
 
 import functools
