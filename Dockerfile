@@ -3,7 +3,7 @@
 #   docker build -t roleml .
 #   docker build -t roleml-torch --build-arg EXTRAS=tables,secure,privacy,prometheus,otel,torch .
 #   docker run --rm -v "$PWD:/work" -e ROLEML_BROKER=... roleml run client.yaml
-ARG PYTHON=3.12
+ARG PYTHON=3.14
 
 FROM python:${PYTHON}-slim AS build
 ARG EXTRAS=tables,secure,privacy,prometheus,otel

@@ -1,22 +1,27 @@
-# `make demo` needs only Python 3.10 or newer and a package index. It installs everything into .venv.
+# `make demo` and `make unit` need only Python 3.14 or 3.15, and a package index. They install everything into .venv.
+# The other tests need Python 3.14, because some of their libraries have no wheels for 3.15.
 #
-#   PYTHON=python3.12 make demo        another interpreter (for a new .venv)
+#   PYTHON=python3.15 make demo        another interpreter (for a new .venv)
 #   make demo ARGS="--alpha 0.1"       options of `roleml demo`
 #   make unit TESTS=tests/shared       only the tests of a folder or file
 #   make test ARGS="-k codec -x"       options of pytest
 #   make test-brokers ROLEML_TEST_BROKERS="/srv/rabbitmq-4.3 amqp://user:password@host"
 #
 # The tests need RabbitMQ: tests/broker/fixtures.py describes how to choose one. `make test` installs Debian's, a
-# browser, bubblewrap, Prometheus and Node.js. `make unit` and `make test-code` need none of them.
+# browser, bubblewrap and Prometheus. Install Node.js 26 yourself. `make unit` and `make test-code` need none of them.
 #
 # `make test` installs torch. Its default wheel on Linux contains CUDA (gigabytes). For the small CPU build, set
 # PIP_EXTRA_INDEX_URL to PyTorch's CPU index.
 #
 # All targets install the versions in constraints.txt. `make update` updates them.
 #
-# The times of `unit`, `check` and `test` are those of two cores, after the installation. The last two had Debian's Python.
+# The times of `unit`, `check` and `test` are those of two cores, after the installation.
 
-PYTHON   ?= python3
+# The first of these that runs. The search leaves this folder, where pyenv would insist on the version in .python-version.
+ifndef PYTHON
+PYTHON   := $(shell for folder in . /; do for python in python3.14 python3.15; do \
+  (cd $$folder && $$python -c 'import sys; print(sys.executable)') 2>/dev/null && exit; done; done; echo python3)
+endif
 VENV     ?= .venv
 VERSIONS ?= constraints.txt
 ARGS     ?=
@@ -30,19 +35,20 @@ WINDOWS  ?= .venv-windows
 KUBERNETES ?= .venv-kubernetes
 # What runs with other versions than the pinned ones.
 PART     := tests/messaging tests/broker tests/library
-NEWEST_PYTHON ?= python3.15
 DIST     ?= dist
 # The tests of a file share their fixtures, so they run in one process. Many tests wait, so there are more processes
 # than cores. tests/durations.py sorts the files, with long ones first. tests/second_try.py says which failed tests are
 # repeated.
 SIDE_BY_SIDE := --numprocesses 4 --dist loadfile --no-loadscope-reorder --second-try
 BIN      := $(VENV)/bin
+# The interpreter of the environment, or the one that will create it.
+USED_PYTHON := $(or $(wildcard $(BIN)/python),$(PYTHON))
 
 # Containers often set this variable. Then each of the hundreds of programs in the tests would compile RoleML again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit check test test-code test-system test-long test-gpu test-windows combinations mutants test-newest test-newest-python test-oldest test-part test-brokers update release faults histories soak compose kubernetes fuzz broker browser bubblewrap prometheus node lint lint-node format examples bench papers docs notebook schema clean
+.PHONY: help demo unit check test test-code test-system test-long test-gpu test-windows combinations mutants test-newest test-part test-brokers update release faults histories soak compose kubernetes fuzz broker browser bubblewrap prometheus node lint lint-node format examples bench papers docs notebook schema clean supported-python python-with-all-wheels
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -109,24 +115,14 @@ test-newest: ## messaging, broker, library and framework tests with the newest v
 	@rm -rf .venv-newest
 	@$(MAKE) --no-print-directory test-part VENV=.venv-newest VERSIONS=/dev/null PART='$(PART) tests/frameworks'
 
-test-newest-python: ## the runtime's quick tests and tests/newest_python, with NEWEST_PYTHON=python3.15
-	@$(MAKE) --no-print-directory .venv-python/.demo unit VENV=.venv-python PYTHON='$(NEWEST_PYTHON)' \
-	  TESTS='tests/shared tests/messaging tests/core tests/testing tests/newest_python'
-
-test-oldest: $(BIN)/uv ## messaging, broker and library tests with the oldest versions that it allows (ten minutes)
-	@rm -rf .venv-oldest
-	$(BIN)/uv pip compile pyproject.toml --extra test --resolution lowest-direct --only-binary :all: --no-config \
-	  --python '$(PYTHON)' --no-emit-index-url --no-annotate --quiet --output-file $(VENV)/oldest.txt
-	@$(MAKE) --no-print-directory test-part VENV=.venv-oldest VERSIONS=$(VENV)/oldest.txt
-
 test-part: $(VENV)/.test broker node
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(PART) $(ARGS)
 
 # On Python 3.15, only `make demo` and `make unit` must work without a compiler.
 update: $(BIN)/uv ## pin the newest versions in constraints.txt, for each Python and platform
-	$(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.10 --upgrade \
+	$(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.14 --upgrade \
 	  --no-emit-index-url --no-annotate --custom-compile-command 'make update' --quiet --output-file constraints.txt
-	@for python in 3.10 3.11 3.12 3.13 3.14 3.15; do \
+	@for python in 3.14 3.15; do \
 	  extras=--all-extras; [ $$python != 3.15 ] || extras="--extra demo --extra unit"; \
 	  for platform in x86_64-manylinux_2_28 aarch64-manylinux_2_28 aarch64-apple-darwin; do \
 	    echo "wheels for Python $$python on $$platform"; \
@@ -191,7 +187,7 @@ bubblewrap: | browser ## install Debian's bubblewrap for the tests of the sandbo
 prometheus: | bubblewrap ## install Debian's Prometheus without its service for the tests of alerts, if there is none (needs root)
 	@tests/install-prometheus.sh || true
 
-node: ## install Debian's Node.js if there is none (needs root), and the packages of examples/node and examples/onnx
+node: ## install the packages of examples/node and examples/onnx (needs Node.js 26)
 	@tests/install-node.sh || true
 
 lint-node: node ## the linter and the type checker of examples/node
@@ -241,15 +237,28 @@ schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, e
 	$(BIN)/python docs/tools/generate.py
 
 clean: ## delete .venv, caches and build output, but not runs/
-	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest .venv-python .venv-oldest $(WINDOWS) $(KUBERNETES) build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants examples/*/node_modules
+	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest $(WINDOWS) $(KUBERNETES) build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants examples/*/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+REPLACE_PYTHON = Install Python 3.14 as in docs/get-started/install.md$(if $(wildcard $(BIN)/python), and delete $(VENV)).
+
+supported-python:
+	@$(USED_PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { \
+	  echo "RoleML needs Python 3.14 or newer, but $(USED_PYTHON) is `$(USED_PYTHON) -V 2>&1`."; \
+	  echo "$(REPLACE_PYTHON)"; exit 1; } >&2
+
+python-with-all-wheels: supported-python
+	@$(USED_PYTHON) -c 'import sys; sys.exit(sys.version_info >= (3, 15))' || { \
+	  echo "This target needs Python 3.14: onnxruntime, dm-tree and h5py have no wheels for `$(USED_PYTHON) -V`."; \
+	  echo "$(REPLACE_PYTHON) 'make demo' and 'make unit' work without it."; exit 1; } >&2
+
+# This rule precedes the next ones, so the check comes before any installation.
+$(VENV)/.test $(VENV)/.dev: | python-with-all-wheels
 
 # A stamp per set of packages: a second run finds it newer than the versions and starts at once. The build backend
 # comes first, and pip builds with it: on its own, pip would take the newest. Python compiles what is imported; pip
 # would compile everything, which takes longer than to install it.
-$(BIN)/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 10))' || \
-	  { echo "RoleML needs Python 3.10 or newer; '$(PYTHON)' is `$(PYTHON) -V 2>&1`. Try: PYTHON=python3.12 make"; exit 1; }
+$(BIN)/python: | supported-python
 	$(PYTHON) -m venv $(VENV)
 
 $(BIN)/uv: | $(BIN)/python

@@ -27,7 +27,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14" # the newest one with wheels for all extras
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # tests create network namespaces
       - run: make test-newest
 
@@ -45,6 +48,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: make test-long

@@ -22,7 +22,7 @@ jobs:
       fail-fast: false
       matrix:
         system: [ubuntu-24.04, macos-15]
-        python: ["3.10", "3.15"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -30,9 +30,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - run: make demo unit
-      - if: matrix.python == '3.15'
-        run: make unit TESTS=tests/newest_python
+      - run: make demo unit PYTHON=python${{ matrix.python }}
 
   windows:
     name: the tests of make unit (Python ${{ matrix.python }}, Windows)
@@ -41,7 +39,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.10", "3.14"]
+        python: ["3.14", "3.15"]
     steps:
       - run: git config --global core.autocrlf false # the same bytes as on Linux
       - uses: actions/checkout@v5
@@ -75,6 +73,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # tests create namespaces and sandboxes
       - run: make --keep-going ${{ matrix.targets }}

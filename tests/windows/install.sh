@@ -15,7 +15,7 @@ if [ "$(uname -m)" != x86_64 ] || [ ! -e /etc/debian_version ] || [ ! -e $KEYRIN
     exit 1
 fi
 
-PYTHON_VERSION=3.12
+PYTHON_VERSION=3.14
 # Debian 12 has Wine 8, which lacks functions that the packages call.
 WINE_SUITE=trixie
 here=$(cd "$(dirname "$0")" && pwd)
