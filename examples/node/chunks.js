@@ -1,6 +1,7 @@
 // Large bodies, which travel in chunks ahead of their message.
 import { randomUUID } from "node:crypto";
 import { EventEmitter, once } from "node:events";
+import { crc32 } from "node:zlib";
 import amqp from "amqplib";
 
 /** @import { ConsumeMessage } from "amqplib" */
@@ -88,14 +89,4 @@ export class Chunks {
 
 function keyOf(/** @type {Headers} */ headers) {
   return `${headers.from.split("/")[0]} ${headers.transfer}`;
-}
-
-const CRC_TABLE = Uint32Array.from({ length: 256 }, (_, crc) => {
-  for (let bit = 0; bit < 8; bit++) crc = crc & 1 ? 0xedb88320 ^ (crc >>> 1) : crc >>> 1;
-  return crc;
-});
-
-/** Return the checksum of zlib, which Node.js 18 does not offer. */
-function crc32(/** @type {Buffer} */ bytes) {
-  return ~bytes.reduce((crc, byte) => CRC_TABLE[(crc ^ byte) & 0xff] ^ (crc >>> 8), ~0) >>> 0;
 }
