@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import os
 import re
 import runpy
@@ -25,7 +26,7 @@ SAMPLE_DATA = "python examples/tools/sample_data.py"
 
 #: Why a command is not run -> a pattern for the page's name and the command. All other commands are run.
 NOT_RUN = {
-    "installs": r": (python3 -m venv|source \.venv|pip install|sudo )",
+    "installs": r": (python3\.14 -m venv|export PATH=|mv \.venv|source \.venv|pip install|sudo )",
     "runs the tests or the benchmarks": r": (make unit|make bench|make papers)",
     "needs Fashion-MNIST, and a quarter of an hour": r"^architectures\.md: roleml \w+ \S*fashion",
     "needs CIFAR": r"^compare-a-method\.md: .* data=cifar",
@@ -59,6 +60,18 @@ FAILING = ("roleml sweep bank.yaml",)
 
 def code_blocks(page: Path, language: str) -> list[str]:
     return re.findall(rf"```{language}\n(.*?)```", page.read_text(encoding="utf-8"), flags=re.DOTALL)
+
+
+def public_packages() -> list[str]:
+    """Return the packages in the API reference."""
+    text = "".join(page.read_text(encoding="utf-8") for page in API_PAGES)
+    return sorted(re.findall(r"(?m)^## (\S+)", text))
+
+
+def public_names() -> list[str]:
+    """Return the dotted name of each export of these packages."""
+    packages = map(importlib.import_module, public_packages())
+    return sorted(f"{package.__name__}.{name}" for package in packages for name in package.__all__)
 
 
 def command_lines(page: Path, *, with_broker: bool | None = None) -> list[str]:

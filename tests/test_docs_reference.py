@@ -20,9 +20,8 @@ from roleml.library.mergers.server import OPTIMIZERS
 from roleml.library.rounds.decays import DECAYS
 from roleml.library.updates.pipeline import STEPS
 from roleml.shared.importing import as_class
-from tests.manual import API_PAGES, DOCS
+from tests.manual import API_PAGES, DOCS, public_names
 from tests.programs import ROOT
-from tests.released.list_names import public_names
 
 
 def api_entries() -> dict[str, str]:

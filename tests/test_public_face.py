@@ -13,8 +13,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.exports import EXPORTS, UNLISTED
-from tests.manual import PARTS
-from tests.released.list_names import public_names, public_packages
+from tests.manual import PARTS, public_names, public_packages
 
 pytestmark = pytest.mark.cold_starts
 

@@ -15,9 +15,10 @@ from tests.released.releases import LAST_RELEASE
 from tests.warm.stand_in import LAST_RELEASE_FOLDER
 
 
-def extract_package(version: str, folder: Path) -> None:
+def extract_package(version: str, folder: Path, *other_paths: str) -> None:
     """Write the package of a commit into a new folder, which appears only when it is complete."""
-    done = subprocess.run(["git", "-C", ROOT, "archive", version, "roleml"], capture_output=True, check=False)
+    command = ["git", "-C", ROOT, "archive", version, "roleml", *other_paths]
+    done = subprocess.run(command, capture_output=True, check=False)
     assert done.returncode == 0, f"this test needs the Git history: git fetch --unshallow\n{done.stderr}"
     partial = folder.with_suffix(".partial")
     with tarfile.open(fileobj=BytesIO(done.stdout)) as archive:

@@ -2,9 +2,7 @@
 
 After tagging a release, record it at that commit:
 
-1. Record its names and signatures with `list_names.py`, and add its new public packages to
-   `names/modules.txt`. The first four releases exposed more names than their API, and their lists stay as
-   they are.
+1. Add its new public packages to `names/modules.txt`.
 2. Run `python -m tests.released.flags`, which appends the new flags to `roleml/cli/released_flags.txt`. That
    file keeps the meaning of abbreviated flags stable.
 3. Append the commit to `RELEASES`. This also chooses the next sample of `tests/combinations`.
