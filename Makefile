@@ -252,9 +252,6 @@ python-with-all-wheels: supported-python
 	  echo "This target needs Python 3.14: onnxruntime, dm-tree and h5py have no wheels for `$(USED_PYTHON) -V`."; \
 	  echo "$(REPLACE_PYTHON) 'make demo' and 'make unit' work without it."; exit 1; } >&2
 
-# This rule precedes the next ones, so the check comes before any installation.
-$(VENV)/.test $(VENV)/.dev: | python-with-all-wheels
-
 # A stamp per set of packages: a second run finds it newer than the versions and starts at once. The build backend
 # comes first, and pip builds with it: on its own, pip would take the newest. Python compiles what is imported; pip
 # would compile everything, which takes longer than to install it.
@@ -267,6 +264,13 @@ $(BIN)/uv: | $(BIN)/python
 $(BIN)/hatchling: | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --constraint $(VERSIONS) hatchling
 
-$(VENV)/.demo $(VENV)/.unit $(VENV)/.test $(VENV)/.dev $(VENV)/.docs $(VENV)/.fuzz: $(VENV)/.%: pyproject.toml $(VERSIONS) | $(BIN)/hatchling
-	$(BIN)/python -m pip install --quiet --no-compile --constraint $(VERSIONS) --no-build-isolation --editable '.[$*]'
-	@touch $@
+define install_extra
+$(BIN)/python -m pip install --quiet --no-compile --constraint $(VERSIONS) --no-build-isolation --editable '.[$*]'
+@touch $@
+endef
+
+$(VENV)/.demo $(VENV)/.unit $(VENV)/.docs: $(VENV)/.%: pyproject.toml $(VERSIONS) | $(BIN)/hatchling
+	$(install_extra)
+
+$(VENV)/.test $(VENV)/.dev $(VENV)/.fuzz: $(VENV)/.%: pyproject.toml $(VERSIONS) | python-with-all-wheels $(BIN)/hatchling
+	$(install_extra)

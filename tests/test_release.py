@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+from packaging.version import Version
 
 from roleml.cli.main import parser
 from tests.manual import DOCS, code_blocks
@@ -111,6 +112,16 @@ def test_every_dependency_is_pinned() -> None:
     wanted = map(Requirement, importlib.metadata.requires("roleml") or ())
     missing = {canonicalize_name(each.name) for each in wanted} - pinned - {"roleml"}
     assert not missing, "run: make update"
+
+
+def test_each_lower_bound_is_the_minor_release_that_the_tests_use() -> None:
+    lines = (ROOT / "constraints.txt").read_text(encoding="utf-8").splitlines()
+    pins = dict(re.match(r"(\S+)==(\S+)", line).groups() for line in lines if not line.startswith("#"))
+    project = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
+    bounds = re.findall(r'"([\w-]+)>=([\d.]+)', project)
+    assert len(bounds) > 50
+    for name, bound in bounds:
+        assert Version(bound).release[:2] == Version(pins[canonicalize_name(name)]).release[:2], name
 
 
 def test_every_command_has_a_row() -> None:
