@@ -271,7 +271,7 @@ def test_init_warns_of_an_authority_without_key_usage(
             main(["hub", "init", "study", "--broker", "amqps://a:b@broker.example?cafile=ca.pem", *NAMES])
             == 0
         )
-        assert ("Python 3.13" in capsys.readouterr().err) == (not extension)
+        assert ("no key usage extension" in capsys.readouterr().err) == (not extension)
 
 
 @pytest.mark.broker

@@ -64,6 +64,6 @@ def key_usage_warning(url: BrokerURL) -> str:
     if all(each.has_key_usage for each in _authorities(url)):
         return ""
     return (
-        "a certificate authority has no key usage extension, so machines with Python 3.13 or later refuse "
-        "it; issue it again with 'keyUsage = critical, keyCertSign, cRLSign'"
+        "a certificate authority has no key usage extension, so Python rejects it; "
+        "issue it again with 'keyUsage = critical, keyCertSign, cRLSign'"
     )
