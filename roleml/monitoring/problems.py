@@ -220,7 +220,7 @@ def version_of(told: Mapping[str, Any] | None = None) -> str:
     if told is None:
         told = {"version": roleml.__version__, "build": build_id()}
     version, build = told.get("version"), told.get("build")
-    if not _is_compatible(version):
+    if not _is_compatible(told):
         return str(version)
     return f"{version}, build {build}" if build else f"{version}, an earlier build"
 
@@ -228,14 +228,16 @@ def version_of(told: Mapping[str, Any] | None = None) -> str:
 def has_other_version(told: Mapping[str, Any]) -> bool:
     """Return True if an actor's version or build differs. Another implementation need only be compatible."""
     if "implementation" in told:
-        return not _is_compatible(told.get("version"))
+        return not _is_compatible(told)
     return version_of(told) != version_of()
 
 
-def _is_compatible(version: object) -> bool:
-    """Return True for a version with our major number, and for the development commits that led to 1.0.0."""
-    major = roleml.__version__.partition(".")[0]
-    return str(version).startswith((f"{major}.", "0.4.0.dev"))
+def _is_compatible(told: Mapping[str, Any]) -> bool:
+    """Return True for our major release, and for another implementation that speaks our protocol."""
+    major = str(told.get("version")).partition(".")[0]
+    if "implementation" in told and major == _MAJOR_OF_PROTOCOL:
+        return True
+    return major == roleml.__version__.partition(".")[0]
 
 
 def version_skew(actors: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
@@ -249,7 +251,7 @@ def version_skew(actors: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
             f"{version}: {some_of(names, MOST_NAMES)}" for version, names in sorted(others.items())
         )
         yield Finding(
-            "warning" if all(_is_compatible(each.get("version")) for each in actors.values()) else "error",
+            "warning" if all(map(_is_compatible, actors.values())) else "error",
             "version skew",
             f"actors run different versions of RoleML ({listed}; this one is {own})",
             "install the same version everywhere, and restart the actors: different versions may not "

@@ -12,9 +12,10 @@ import pytest
 
 from tests.programs import Program
 from tests.released.conftest import package_of  # noqa: F401  # a fixture
-from tests.released.releases import LAST_RELEASE
 
 pytestmark = pytest.mark.broker
+
+RELEASE_1_4_0 = "de07fb43"
 
 #: The third board takes part from round 3 on. A board stands still in round 2 while it has a file `hold`.
 APPLICATION = """
@@ -227,14 +228,14 @@ def test_a_released_board_gets_its_role_and_the_console_says_what_it_cannot_ask(
     lab.write_code(factor=1)
     lab.write_code(factor=2, names=("board3",))
     lab.boot("conductor", "server", "board2", "board3")
-    lab.boot("board1", PYTHONPATH=package_of(LAST_RELEASE))
+    lab.boot("board1", PYTHONPATH=package_of(RELEASE_1_4_0))
     file = lab.write_run(rate=1)
     output = lab.type(f"configure {file} --reload")
     for question in ("to reload modules", "for old checkpoints", "for edited modules"):
         assert f"cannot ask board1 {question}" in output
     assert "module app differs: one version runs on board2, server; another on board3" in output
     weight = lab.fit()
-    lab.boot("board1", PYTHONPATH=package_of(LAST_RELEASE))
+    lab.boot("board1", PYTHONPATH=package_of(RELEASE_1_4_0))
     lab.programs["conductor"].line_with("deployed the roles of board1 again")
     lab.boot("conductor")
     output = lab.type(f"attach {file}", "attach completed")

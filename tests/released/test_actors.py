@@ -127,18 +127,20 @@ def test_a_run_goes_on_without_a_client_of_the_first_release(run):
 
 
 @pytest.mark.parametrize(
-    ("version", "text"),
+    ("version", "text", "exit_code"),
     [
-        pytest.param(EARLIER_CLIENTS[0], "update RoleML for veteran", marks=pytest.mark.long),
-        (LAST_RELEASE, ": veteran; this one is"),
+        pytest.param(EARLIER_CLIENTS[0], "update RoleML for veteran", 0, marks=pytest.mark.long),
+        (LAST_RELEASE, ": veteran; this one is", 1),
     ],
 )
-def test_the_doctor_warns_of_a_released_actor(tmp_path, managed_node, package_of, capsys, version, text):
+def test_the_doctor_names_an_actor_of_another_major_release(
+    tmp_path, managed_node, package_of, capsys, version, text, exit_code
+):
     management = f"http://guest:guest@127.0.0.1:{managed_node.management_port}"
 
     def doctor_names_the_actor():
         code = main(["doctor", "--broker", url, "--management", management, "--json"])
-        return text in capsys.readouterr().out and code == 0
+        return text in capsys.readouterr().out and code == exit_code
 
     with vhost_on(managed_node) as vhost:
         url = managed_node.url(vhost=vhost)

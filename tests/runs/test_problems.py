@@ -184,11 +184,10 @@ def test_another_build_or_version_is_a_problem(device: Device, strict: Strict, k
 @pytest.mark.parametrize(
     ("version", "level"),
     [
-        ("0.4.0.dev0", "warning"),
-        ("0.4.0.dev1234+g2fab5f2", "warning"),
-        ("1.99.0", "warning"),
-        ("0.4.0", "error"),
-        ("10.0.0", "error"),
+        ("2.0.0.dev1234+g2fab5f2", "warning"),
+        ("2.99.0", "warning"),
+        ("1.5.0", "error"),
+        ("20.0.0", "error"),
     ],
 )
 def test_only_an_incompatible_version_is_an_error(device: Device, version: str, level: str) -> None:
@@ -196,6 +195,14 @@ def test_only_an_incompatible_version_is_an_error(device: Device, version: str, 
     (finding,) = problems(device.survey())
     assert finding.level == level
     assert version in finding.text
+
+
+@pytest.mark.parametrize(("version", "levels"), [("1.0.0", []), ("2.0.0", []), ("3.0.0", ["error"])])
+def test_another_implementation_needs_only_our_protocol(
+    device: Device, version: str, levels: list[str]
+) -> None:
+    device.report |= {"version": version, "implementation": "my-actor 0.1", "build": None}
+    assert [each.level for each in problems(device.survey())] == levels
 
 
 def test_an_actor_of_f6580d3_is_shown_without_its_observers(device: Device, strict: Strict) -> None:
