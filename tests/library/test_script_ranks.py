@@ -206,3 +206,26 @@ def test_a_launcher_that_fails_at_once_is_named() -> None:
     script = Script("ranks.py", launcher="false")
     with closing(script), pytest.raises(RuntimeError, match="the launcher false runs it in place of python"):
         script.first()
+
+
+NOISY_EXIT = """
+import atexit, os, time
+
+@atexit.register
+def report_leaks():
+    for number in range(1500):
+        os.write(2, b"leaked %d\\n" % number)
+        time.sleep(0.001)
+    raise OSError("at the exit")
+
+raise KeyError("broken")
+"""
+
+
+@pytest.mark.slow
+def test_a_failure_shows_the_traceback_whatever_follows_it(tmp_path: Path) -> None:
+    (tmp_path / "noisy.py").write_text(NOISY_EXIT)
+    script = Script(str(tmp_path / "noisy.py"))
+    with closing(script), pytest.raises(RuntimeError, match=r"(?s)line 11.*KeyError: 'broken'") as raised:
+        script.first()
+    assert len(str(raised.value).splitlines()) < 30

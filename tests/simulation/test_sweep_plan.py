@@ -148,6 +148,8 @@ def test_the_reason_of_a_failure_is_its_error_or_the_end_of_its_log(tmp_path: Pa
     assert pool.reason(log) == ["b", "c", "d"]
     log.write_text(f"a\n{error}\nb\nc\nd\n")
     assert pool.reason(log) == [error, "b", "c"]
+    log.write_text("Traceback (most recent call last):\n  a frame\nKeyError: 1\n" + "leaked\n" * 20)
+    assert "KeyError: 1" in pool.reason(log)
 
 
 def test_settings_are_not_chosen_on_test_data() -> None:

@@ -11,7 +11,6 @@ import socket
 import sys
 import threading
 import time
-from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from multiprocessing.connection import Connection, wait
@@ -22,6 +21,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.script_clients.rendezvous import FOLDER, LAUNCHED, Rendezvous
 from roleml.library.trainers.current_client import CLIENT, ROUND, SEED
 from roleml.shared.children import POLL_S, Children
+from roleml.shared.error_output import failure_excerpt
 from roleml.shared.forks import close_in_forks
 from roleml.shared.posix import require_posix
 from roleml.shared.process_tree import descendants, end_processes
@@ -29,8 +29,10 @@ from roleml.shared.signals import signal_name
 
 logger = logging.getLogger("roleml.scripts")
 
-#: The number of lines of a script's error output that its failure shows.
+#: The number of lines of a script's traceback that its failure shows.
 LAST_LINES = 12
+#: A script's error output is shortened to an excerpt of this size, after as many reads.
+_STORED_LINES = 1000
 #: The time that a script has to end after SIGTERM.
 STOP_S = 2.0
 #: The time for the other ranks to end by themselves, after one has failed or the main process has ended.
@@ -50,7 +52,7 @@ class RunningScript:
         require_posix("a client that is a script")
         self._name = Path(command[0]).name + (f" (client{client + 1})" if clients > 1 else "")
         self._launcher = launcher
-        self._errors: deque[bytes] = deque(maxlen=1000)
+        self._errors: list[bytes] = []
         self._children = Children()
         #: held while the connections are in use
         self._talking = threading.RLock()
@@ -223,7 +225,7 @@ class RunningScript:
             if self._launcher and not self._replied:
                 headline += f"; the launcher {Path(self._launcher[0]).name} runs it in place of python"
         shown = _until_first_error(lines) if has_several_processes else lines
-        error = RuntimeError("\n".join([headline, *shown[-LAST_LINES:]]))
+        error = RuntimeError("\n".join([headline, *failure_excerpt(shown, LAST_LINES)]))
         if len(lines) <= LAST_LINES:
             raise error
         # only tracebacks show the cause, such as those in a site's log of errors
@@ -236,6 +238,10 @@ class RunningScript:
 
     def _log_error(self, output: bytes) -> None:
         self._errors.append(output)
+        if len(self._errors) > _STORED_LINES:
+            lines = re.split(r"\r\n?|\n", b"".join(self._errors).decode(errors="surrogateescape"))
+            excerpt = "\n".join(failure_excerpt(lines, _STORED_LINES))
+            self._errors = [excerpt.encode(errors="surrogateescape")]
         self._log(output)
 
 

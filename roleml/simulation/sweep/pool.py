@@ -12,6 +12,7 @@ from pathlib import Path
 from roleml.library.models.turns import FIRST_WORKER_VARIABLE
 from roleml.runs.folder import CONFIG, LOG
 from roleml.shared.children import Child, Children
+from roleml.shared.error_output import failure_excerpt
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.orphan_guard import OrphanGuard
 from roleml.shared.posix import has_posix
@@ -141,12 +142,12 @@ def _finish_run(
 
 
 def reason(log: Path) -> list[str]:
-    """Return the lines of a failed run's log that have its error message, or else the last lines."""
+    """Return the error message in a failed run's log, or else its traceback or its last lines."""
     lines = log.read_text(encoding="utf-8", errors="replace").splitlines()
-    begin = next(
-        (i for i, line in enumerate(lines) if line.startswith("roleml simulate: error:")), -LAST_LINES
-    )
-    return lines[begin:][:LAST_LINES]
+    for position, line in enumerate(lines):
+        if line.startswith("roleml simulate: error:"):
+            return lines[position:][:LAST_LINES]
+    return failure_excerpt(lines, LAST_LINES)
 
 
 def _exit_code_of_launched(run: PlannedRun, launcher_code: int) -> int:

@@ -19,6 +19,7 @@ from roleml.hub.execution.sandbox.environment import inherited_variables
 from roleml.hub.execution.sandbox.run_sandbox import private_paths, view_of_all_runs
 from roleml.hub.execution.sandbox.software import TIMEOUT_S
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.shared.error_output import traceback_end
 
 logger = logging.getLogger("roleml.hub")
 
@@ -69,6 +70,7 @@ def sandbox_obstacle(settings: DeviceSettings, machine_folder: Path, login_files
     if process.returncode == 0:
         return ""
     lines = process.stderr.decode(errors="replace").strip().splitlines()
+    lines = lines[: traceback_end(lines)]
     cause = lines[-1].rstrip(".") if lines else f"{program} exits with {process.returncode}"
     if cause.startswith("bwrap: ") and not cause.startswith("bwrap: execvp"):
         return ". ".join([cause, *advice_on_start(program)])
