@@ -22,7 +22,7 @@ from roleml.library.data.common.held_out_clients import (
 from roleml.library.data.common.options import PARTS, DataOptions
 from roleml.library.data.common.reader_tools import Piece, extra
 from roleml.library.data.common.strings import name_of, some
-from roleml.library.data.in_python.broken_files import note_broken_files
+from roleml.library.data.in_python.broken_files import note_broken_files, recording_paths
 from roleml.library.data.in_python.data_modules import loaders_of
 from roleml.library.data.in_python.dataset_items import is_array
 from roleml.library.data.in_python.keras_data import (
@@ -191,11 +191,11 @@ def _call_reader(reader: Any, path: Path) -> Any:
         raise option_error(
             "reader", f"is a {type(reader).__name__} object; pass a class or function that takes a path"
         )
-    with rng_state.seeded("reader"):
+    with rng_state.seeded("reader"), recording_paths() as paths:
         try:
             samples = reader(str(path))
         except Exception as error:
-            note_broken_files(error)
+            note_broken_files(error, paths)
             raise
     if samples is None:
         raise option_error("reader", "returned None; make it return a dataset, a loader or arrays")

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import operator
 import random
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import islice
 from numbers import Number
 from typing import Any
@@ -16,7 +18,7 @@ from roleml.library.data.common.field_layout import fields_of
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.strings import some
 from roleml.library.data.common.workers import Workers
-from roleml.library.data.in_python.broken_files import note_broken_files
+from roleml.library.data.in_python.broken_files import note_broken_files, record_paths_of_retry
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import LABELS, Inputs
 
@@ -182,7 +184,8 @@ class Items:
                 items.append(self.dataset[index])
             except Exception as error:
                 error.add_note(f"this read the item with the index {index} of {type(self.dataset).__name__}")
-                note_broken_files(error)
+                read_again = partial(operator.getitem, self.dataset, index)
+                note_broken_files(error, record_paths_of_retry(error, read_again))
                 raise
         return items
 
