@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 
 from roleml import legacy
+from roleml.shared import start_method
 
 __all__ = ["LOG_LEVEL_INTERNAL", "__version__"]
 
@@ -18,3 +19,4 @@ LOG_LEVEL_INTERNAL = 5
 
 logging.addLevelName(LOG_LEVEL_INTERNAL, "INTERNAL")
 legacy.install()
+start_method.fork_by_default()

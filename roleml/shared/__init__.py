@@ -5,6 +5,8 @@
 - `spool.py` keeps large messages and models on disk.
 - `signatures.py` reads signatures and annotations, also those that Python cannot evaluate.
 - `forks.py` resets the state that a forked child must not inherit.
+- `start_method.py` makes "fork" the default of `multiprocessing`.
+- `error_output.py` finds the traceback in the output of a failed process.
 - `stop_limit.py` ends a command whose stop takes too long, and `orphan_guard.py` the children of a dead one.
 
 These modules hide the differences between operating systems:

@@ -34,6 +34,7 @@ def batch_initiate(
     """Create a process named `python-roleml-<actor>` for each actor. The caller joins them.
 
     `common_options` override the options of each actor. The start method is that of `multiprocessing`.
+    On Linux, RoleML makes "fork" its default, so a script needs no `if __name__ == "__main__"`.
 
     Raises:
         ValueError: two actors have the same name, or several actors would use the embedded broker.
@@ -101,7 +102,7 @@ def run_actors_from_cli(
     options = parser.parse_args(arguments)
     refuse_containers(options)
     launches = [replace(launch, builder_cls=builder_cls) for launch in launches_of(options)]
-    # forked on Linux, as in RoleML 0.3: a script needs no `if __name__ == "__main__"` for it
+    # forked by default on Linux, so that a script needs no `if __name__ == "__main__"`
     code = run_launches(launches, context=multiprocessing.get_context())
     if code not in (0, 130, 143):
         raise SystemExit(code)
