@@ -6,6 +6,7 @@ import pickle
 import threading
 from collections.abc import Callable
 from functools import partial
+from types import MethodType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -65,11 +66,25 @@ def with_partial(net: Net) -> None:
     net.features = partial(lambda scale, x: scale * net.body(x), 3)
 
 
+def with_helper_object(net: Net) -> None:
+    helper = SimpleNamespace(steps=({"first": [lambda x: net.body(x)]},))
+    vars(net)["helper"] = helper
+    net.features = lambda x: helper.steps[0]["first"][0](x)
+
+
+def with_method_of_a_closure(net: Net) -> None:
+    net.features = MethodType(lambda self, x: self.body(net.body(x)), net)
+
+
 def with_forward_hooks(net: Net) -> None:
     seen: list[Any] = []
     vars(net)["seen"] = seen
     net.body.register_forward_hook(lambda _, __, outputs: seen.append(outputs))
     net.register_forward_hook(lambda module, _, outputs: outputs + module.seen.pop() @ net.head.weight)
+
+
+def with_hook_on_body(net: Net) -> None:
+    net.body.register_forward_hook(lambda _, __, outputs: net.head(outputs))
 
 
 def with_gradient_hooks(net: Net) -> None:
@@ -117,6 +132,7 @@ PICKLABLE: list[Change] = [
     with_default_argument,
     with_bound_method,
     with_partial,
+    with_helper_object,
     with_forward_hooks,
     with_gradient_hooks,
     with_same_parameter,
@@ -151,7 +167,7 @@ def train(net: Any, **options: Any) -> Any:
     return federated.train(net, (X, Y), test=(X[:8] + 1, Y[:8]), **(usual | options))
 
 
-@pytest.mark.parametrize("change", [*PICKLABLE, with_parametrization])
+@pytest.mark.parametrize("change", [*PICKLABLE, with_parametrization, with_method_of_a_closure])
 def test_a_run_gives_the_weights_of_a_plain_loop_and_leaves_the_module_alone(change: Change) -> None:
     net = build(change)
     torch.testing.assert_close(train(net).model.state_dict(), plain_loop(build(change)))
@@ -163,6 +179,11 @@ def test_a_run_gives_the_weights_of_a_plain_loop_and_leaves_the_module_alone(cha
 def test_a_copy_of_a_pickled_module_trains_like_the_original(change: Change) -> None:
     arrived = pickle.loads(pickle.dumps(as_named(build(change)))).value
     torch.testing.assert_close(plain_loop(copy_module(arrived)), plain_loop(build(change)), rtol=0, atol=0)
+
+
+def test_a_module_with_its_own_way_of_copying_gets_functions_that_refer_to_the_copy() -> None:
+    changes = (with_lambda, with_parametrization, with_hook_on_body)
+    torch.testing.assert_close(plain_loop(copy_module(build(*changes))), plain_loop(build(*changes)))
 
 
 def test_the_virtual_clock_gets_hooks_and_ties() -> None:
@@ -225,10 +246,19 @@ def test_clients_share_frozen_layers_only_if_these_have_no_buffers() -> None:
     torch.testing.assert_close(run.model.state_dict(), expected)
 
 
-@pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")
+class Scripted(torch.jit.ScriptModule):
+    """The layers of `around(nn.Tanh())` in TorchScript."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.layers = around(nn.Tanh())
+        self.define("def forward(self, x):\n    return self.layers(x)\n")
+
+
 def test_torchscript_is_copied() -> None:
-    scripted = torch.jit.script(around(nn.Tanh()))
-    torch.testing.assert_close(train(scripted, clients=2).model.state_dict(), plain_loop(around(nn.Tanh())))
+    scripted = Scripted()
+    trained = train(scripted, clients=2).model.layers
+    torch.testing.assert_close(trained.state_dict(), plain_loop(around(nn.Tanh())))
     assert all(weight.grad is None for weight in scripted.parameters())
 
 

@@ -1,17 +1,14 @@
 """Copies of a user's module that train like the original, within this process and in others.
 
 `copy.deepcopy` and `pickle` lose the hooks of gradients, and separate parameters that share their memory.
-`deepcopy` also keeps each function as it is, so a lambda of the copy would call the layers of the original.
+`deepcopy` also keeps each function as it is: see `shared/closures.py`.
 """
 
 from __future__ import annotations
 
-import copy
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
-from types import CellType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 import torch
@@ -23,6 +20,7 @@ from roleml.library.models.torch.aliases import address_of, aliases_in
 from roleml.library.models.torch.copy_on_write import copy_frozen_weights
 from roleml.library.models.torch.frozen import checksum
 from roleml.library.models.torch.hooks import tensor_hooks
+from roleml.shared.closures import deep_copy_with_closures
 from roleml.shared.errors import option_error
 from roleml.shared.named import for_pickling
 
@@ -42,18 +40,12 @@ def copy_module[T](module: T, shared: Iterable[torch.Tensor] = ()) -> T:
     original = _ModuleWithRepairs(
         module, [repair for member in modules for repair in _repairs_of(member, without=shared_by_id)]
     )
-    ready: dict[int, Any] = dict(shared_by_id)
+    memo: dict[int, Any] = dict(shared_by_id)
     if not shared_by_id:
         for member in modules:
-            ready |= copy_frozen_weights(member)
-    memo = dict(ready)
+            memo |= copy_frozen_weights(member)
     with _DetachingCopies():
-        duplicate = copy.deepcopy(original, memo)
-        copied_ids = memo.keys() - shared_by_id.keys() - {id(memo)}
-        functions = _functions_that_reach(copied_ids, _functions_in(memo.values()))
-        if functions:
-            del duplicate, memo  # the second copy may use their memory
-            duplicate = _copy_with_functions(original, functions, copied_ids, ready)
+        duplicate = deep_copy_with_closures(original, memo)
     copied: T = _repaired(duplicate.module, duplicate.repairs)
     return copied
 
@@ -232,124 +224,3 @@ class _DetachingCopies(TorchFunctionMode):
             if not tensor.is_leaf:
                 return tensor.detach().clone()
         return func(*args, **(kwargs or {}))
-
-
-# functions that refer to parts of the module
-
-
-def _copy_with_functions(
-    original: _ModuleWithRepairs,
-    functions: Iterable[FunctionType],
-    copied_ids: Collection[int],
-    memo: dict[int, Any],
-) -> _ModuleWithRepairs:
-    """Deep-copy a module together with `functions`, so that their closures refer to the copy's layers.
-
-    Args:
-        functions: functions that refer to the module, such as a lambda that calls one of its layers.
-        copied_ids: the `id` of each object that a deep copy of the module duplicates.
-        memo: the memo for `copy.deepcopy`.
-    """
-    cells: dict[int, tuple[CellType, CellType]] = {}
-    for function in functions:  # `deepcopy` finds these empty functions in `memo`
-        closure = [cells.setdefault(id(cell), (cell, CellType()))[1] for cell in function.__closure__ or ()]
-        new_function = FunctionType(
-            function.__code__, function.__globals__, function.__name__, None, tuple(closure)
-        )
-        new_function.__qualname__ = function.__qualname__
-        memo[id(function)] = new_function
-    copied = copy.deepcopy(original, memo)
-
-    def copy_if_needed(value: Any) -> Any:
-        """Deep-copy a function's variable if it refers to the module being copied. Otherwise, return it."""
-        if _reaches(value, copied_ids, set()):
-            return copy.deepcopy(value, memo)
-        return value
-
-    for cell, new_cell in cells.values():
-        for value in _cell_values([cell]):
-            new_cell.cell_contents = copy_if_needed(value)
-    for function in functions:
-        new_function = memo[id(function)]
-        new_function.__defaults__ = tuple(map(copy_if_needed, function.__defaults__ or ())) or None
-        new_function.__kwdefaults__ = {
-            name: copy_if_needed(value) for name, value in (function.__kwdefaults__ or {}).items()
-        }
-        vars(new_function).update({name: copy_if_needed(value) for name, value in vars(function).items()})
-    return copied
-
-
-def _functions_in(values: Iterable[Any]) -> Iterator[FunctionType]:
-    """Yield the functions held by the dicts, lists, tuples and partials among `values`.
-
-    Nested tuples are searched too, since the memo of `deepcopy` does not record tuples of functions.
-    """
-    for value in values:
-        if isinstance(value, dict | list | tuple | partial):
-            for item in _referents(value):
-                if isinstance(item, FunctionType):
-                    yield item
-                elif isinstance(item, tuple):
-                    yield from _functions_in([item])
-
-
-def _functions_that_reach(
-    target_ids: Collection[int], functions: Iterable[FunctionType]
-) -> list[FunctionType]:
-    """Return the `functions` that refer to an object whose `id` is in `target_ids`, even indirectly.
-
-    Further functions on the way to such an object, as in a closure, are included.
-    """
-    reaching = []
-    waiting: list[Any] = list(functions)
-    seen: set[int] = set()
-    while waiting:
-        value = waiting.pop()
-        if id(value) in seen or id(value) in target_ids or not _reaches(value, target_ids, set()):
-            continue
-        seen.add(id(value))
-        waiting.extend(_referents(value))
-        if isinstance(value, FunctionType):
-            reaching.append(value)
-    return reaching
-
-
-def _reaches(value: Any, target_ids: Collection[int], seen: set[int]) -> bool:
-    """Tell whether an object whose `id` is in `target_ids` is reachable from `value` by references.
-
-    `seen` has the ids of objects to skip, and gets those that are visited.
-    """
-    waiting = [value]
-    while waiting:
-        current = waiting.pop()
-        if id(current) in target_ids:
-            return True
-        if id(current) not in seen:
-            seen.add(id(current))
-            waiting.extend(_referents(current))
-    return False
-
-
-def _referents(value: Any) -> list[Any]:
-    """Return the objects that a value holds. Classes, Python modules and global variables are left out."""
-    if isinstance(value, FunctionType):
-        defaults = (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values())
-        return [*_cell_values(value.__closure__ or ()), *defaults, *vars(value).values()]
-    if isinstance(value, partial):
-        return [value.func, *value.args, *value.keywords.values()]
-    if isinstance(value, MethodType):
-        return [value.__self__]
-    if isinstance(value, dict):
-        return list(value.values())
-    if isinstance(value, list | tuple | set):
-        return list(value)
-    if isinstance(value, type | ModuleType):
-        return []
-    return list(getattr(value, "__dict__", {}).values())
-
-
-def _cell_values(cells: Iterable[CellType]) -> Iterator[Any]:
-    """Yield the values of a closure's cells, and skip the empty ones."""
-    for cell in cells:
-        with suppress(ValueError):  # the variable has no value yet
-            yield cell.cell_contents
