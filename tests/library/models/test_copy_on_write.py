@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import copy
-import os
 import re
+import resource
+import sys
 import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
@@ -109,11 +110,24 @@ def test_a_change_at_the_end_of_a_large_weight_is_found_without_a_temporary_copy
 
 
 def test_a_system_without_files_in_memory_gets_plain_copies(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(os, "memfd_create")
     module = network()
-    weight = copy_module(module)[0].weight
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "platform", "darwin")
+        weight = copy_module(module)[0].weight
     assert torch.equal(weight, module[0].weight)
     assert not shares_pages(weight)
+
+
+@pytest.mark.parametrize("limit", [resource.RLIMIT_NOFILE, resource.RLIMIT_FSIZE])
+def test_a_process_that_cannot_create_the_file_gets_plain_copies(limit: int) -> None:
+    module = network()
+    soft, hard = resource.getrlimit(limit)
+    resource.setrlimit(limit, (0, hard))
+    try:
+        copies = copy_on_write.copy_frozen_weights(module)
+    finally:
+        resource.setrlimit(limit, (soft, hard))
+    assert copies == {}
 
 
 def test_a_run_whose_fit_changes_frozen_weights_equals_a_plain_loop(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import mmap
 import os
+import sys
 import threading
 import weakref
 from collections.abc import Iterable, Sequence
@@ -26,6 +27,9 @@ from roleml.library.models.torch.aliases import address_of
 LEAST_SHARED_BYTES = 16_000_000
 #: The bytes that are compared at a time. NumPy needs a temporary array of the same size.
 _COMPARED_BYTES = 1 << 20
+
+#: `MFD_CLOEXEC`: see memfd_create(2)
+_CLOSE_ON_EXEC = 1
 
 _PAGE_TABLE = "/proc/self/pagemap"
 # the bits of its entries: see proc_pid_pagemap(5)
@@ -46,7 +50,7 @@ class _WeightsFile:
         self._sizes = list(map(len, arrays))
         padded_sizes = (_count_pages(size) * mmap.PAGESIZE for size in self._sizes)
         *self._offsets, self._nbytes = accumulate(padded_sizes, initial=0)
-        with open(os.memfd_create("roleml-frozen-weights"), "wb") as file:
+        with open(_create_memory_file(), "wb") as file:
             file.truncate(self._nbytes)
             for offset, array in zip(self._offsets, arrays, strict=True):
                 file.seek(offset)
@@ -93,7 +97,7 @@ def copy_frozen_weights(module: nn.Module) -> dict[int, nn.Parameter]:
     the parameters are small, or if the system cannot share them.
     """
     weights = list(filter(_can_be_shared, module.parameters()))
-    if sum(weight.nbytes for weight in weights) < LEAST_SHARED_BYTES or not hasattr(os, "memfd_create"):
+    if sum(weight.nbytes for weight in weights) < LEAST_SHARED_BYTES or sys.platform != "linux":
         return {}
     try:
         file = _find_or_write_file([weight.detach().view(-1).view(torch.uint8).numpy() for weight in weights])
@@ -131,6 +135,19 @@ def unmap_shared_pages(weights: Iterable[torch.Tensor]) -> None:
             del _unwritten[address]
         elif len(used_pages):
             _discard_pages(memory)
+
+
+def _create_memory_file() -> int:
+    """Return the descriptor of a new file in memory. Raises OSError.
+
+    This calls the C library, since some builds of Python lack `os.memfd_create`. A file in `/dev/shm` would
+    not do: Docker gives that folder only 64 MB.
+    """
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"roleml-frozen-weights", _CLOSE_ON_EXEC)
+    if descriptor < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return descriptor
 
 
 def _discard_pages(memory: _MappedBytes) -> None:
