@@ -3,7 +3,6 @@ from __future__ import annotations
 import os
 import random
 import re
-import select
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +14,8 @@ from roleml.core.actor.actor import Actor
 from roleml.core.context import ActorProfile, Context, RoleInstanceID
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message, TaskInvocation
-from tests.actors import DEADLINE_S
+from roleml.shared.process_tree import status_fields
+from tests.actors import DEADLINE_S, wait_until
 from tests.programs import Program, run_program, write_application
 
 TWO = """\
@@ -173,16 +173,19 @@ def test_an_actor_that_cannot_start_stops_the_others(folder: Path, broker_url: s
     assert "roleml batch: stopping the other actors" in text
 
 
+def is_alive(pid: int) -> bool:
+    """Return True if a process exists, and is not a zombie that waits for its parent."""
+    return status_fields(pid)[:1] not in ([], [b"Z"])
+
+
 @pytest.mark.cold_starts
 def test_actors_end_when_the_process_that_started_them_ends(folder: Path, broker_url: str) -> None:
     actors = write_actors(folder, a="Patient", b="Patient")
     with Program(folder, "roleml", "batch", actors, "--broker", broker_url) as program:
         pids = [int(program.line_with("| pid").rpartition(" ")[2]) for _ in "ab"]
-        ends = [os.pidfd_open(pid) for pid in pids]
+        assert all(map(is_alive, pids))
         os.kill(program.pid, signal.SIGKILL)
-        for end in ends:
-            select.select([end], [], [])  # readable when the process has ended
-            os.close(end)
+        wait_until(lambda: not any(map(is_alive, pids)))
 
 
 def test_a_failed_run_is_exit_code_1(folder: Path, broker_url: str) -> None:
