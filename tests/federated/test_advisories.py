@@ -69,22 +69,17 @@ def test_a_failing_search_for_caveats_stops_the_run(monkeypatch) -> None:
         train(nn.Linear(4, 2))
 
 
-class Backbone(nn.Module):
+class Backbone(torch.jit.ScriptModule):
     def __init__(self) -> None:
         super().__init__()
         self.blocks = nn.ModuleList([nn.Sequential(nn.Linear(4, 4), nn.BatchNorm1d(4), nn.ReLU())])
-
-    def forward(self, x: torch.Tensor) -> torch.Tensor:
-        for block in self.blocks:
-            x = x + block(x)
-        return x
+        self.define("def forward(self, x):\n for block in self.blocks:\n  x = x + block(x)\n return x\n")
 
 
-@pytest.mark.filterwarnings("ignore:.*torch.jit")
+@pytest.mark.filterwarnings("ignore:`torch.jit.script` is not supported")  # torch calls it for BatchNorm1d
 def test_a_frozen_torchscript_backbone_trains(caplog) -> None:
     torch.manual_seed(0)
-    torch.jit.script(Backbone().eval()).save("backbone.pt")
-    backbone = torch.jit.load("backbone.pt")
+    backbone = Backbone().eval()
     for weight in backbone.parameters():
         weight.requires_grad = False
     run = train(nn.Sequential(backbone, nn.Linear(4, 2)), rounds=5, lr=0.5)

@@ -8,7 +8,6 @@ import json
 import logging
 import random
 import threading
-import warnings
 import weakref
 from pathlib import Path
 
@@ -287,12 +286,16 @@ def test_clients_share_an_mlp_unless_their_algorithm_is_an_own_one(algorithm, gr
     assert {not each.owns_model for each in borrowers} == {algorithm == "fedavg"}
 
 
+class ScriptedLayer(torch.jit.ScriptModule):
+    def __init__(self):
+        super().__init__()
+        self.refuses_hooks = nn.Tanh()  # torch compiles each layer of a ScriptModule
+
+
 class Scripted(Model):
     def build_model(self):
         module, *rest = super().build_model()
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # newer versions of torch call TorchScript deprecated
-            module.unused = torch.jit.script(nn.Tanh())
+        module.unused = ScriptedLayer()
         return module, *rest
 
 
