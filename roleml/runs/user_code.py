@@ -22,6 +22,7 @@ from roleml.runs.origin import own_modules
 from roleml.runs.settings import settings
 from roleml.shared.module_files import installed_at
 from roleml.shared.named import Named
+from roleml.shared.signatures import evaluates_annotations
 
 #: The entry for classes and functions that cannot be imported, such as those of a notebook.
 DEFINITIONS = "definitions.txt"
@@ -215,7 +216,11 @@ class _InlineDefinitions:
             self.texts.append(
                 f"class {value.__name__}({', '.join(each.__name__ for each in value.__bases__)})"
             )
-            members = {name: each for name, each in vars(value).items() if callable(each) or name[:1] != "_"}
+            members = {
+                name: each
+                for name, each in vars(value).items()
+                if (callable(each) or name[:1] != "_") and not evaluates_annotations(each)
+            }
             self._add_variables({**members, **{each.__name__: each for each in value.__bases__}})
         else:
             self.texts.append(_function_source(value))
@@ -288,14 +293,29 @@ def _function_source(function: FunctionType) -> str:
 
 
 def _disassemble(code: CodeType) -> str:
-    """Return the bytecode instructions of a code object and of those nested in it, as one line of text."""
+    """Return the bytecode instructions of a code object and of those nested in it, as one line of text.
+
+    The text is the same in each process, and wherever the code stands in its file.
+    """
     parts = []
     for instruction in dis.get_instructions(code):
-        if isinstance(instruction.argval, CodeType):
-            parts.append(_disassemble(instruction.argval))
+        if instruction.opname == "STORE_NAME" and instruction.argval == "__firstlineno__":
+            parts.pop()  # the line number of a class
         else:
-            parts.append(f"{instruction.opname} {instruction.argrepr}")
+            parts.append(f"{instruction.opname} {_format_argument(instruction)}")
     return f"{code.co_name}: {'; '.join(parts)}"
+
+
+def _format_argument(instruction: dis.Instruction) -> str:
+    """Return the argument of an instruction as text. `argrepr` omits numbers and the place of a jump."""
+    value = instruction.argval
+    if isinstance(value, CodeType):
+        return _disassemble(value)
+    if isinstance(value, frozenset):  # the order of its strings differs between processes
+        return f"{{{', '.join(sorted(map(repr, value)))}}}"
+    if instruction.jump_target is not None:
+        return f"to {instruction.jump_target}"
+    return instruction.argrepr or ("" if instruction.arg is None else str(instruction.arg))
 
 
 def _global_names(code: CodeType) -> Iterator[str]:

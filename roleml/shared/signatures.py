@@ -38,6 +38,11 @@ def functions_of(cls: Any) -> dict[str, Callable[..., Any]]:
     return {name: member for name, member in members.items() if inspect.isfunction(member)}
 
 
+def evaluates_annotations(member: object) -> bool:
+    """Return True for the function that Python adds to a class with annotations. It is not a method."""
+    return inspect.isfunction(member) and member.__code__.co_name == "__annotate__"
+
+
 def evaluate_annotation(annotation: Any, names: dict[str, Any]) -> Any:
     """Return the type that one annotation stands for, with any `Annotated` metadata.
 

@@ -79,6 +79,55 @@ def test_the_classes_of_a_notebook_count(name: str) -> None:
     assert b"secret" not in first
 
 
+EDITS = [
+    ("return x + 1", "return x + 2"),
+    ("return x + 255", "return x + 256"),
+    ("return x[1:]", "return x[2:]"),
+    ("return x, -1", "return x, None"),
+    ("return x, True", "return x, False"),
+    ("return x, 1", "return x, '1'"),
+    ("return x - y", "return y - x"),
+    ("return x < y", "return x <= y"),
+    ("return x(y, (x, y))", "return x((y, x, y))"),
+    ("return x in {'a', 'b'}", "return x in {'a', 'c'}"),
+    ("return [each + 1 for each in x]", "return [each + 2 for each in x]"),
+    ("return lambda: 1", "return lambda: 2"),
+    (
+        "if x:\n        x()\n        y()\n    return y(x(y(x)))",
+        "if x:\n        x()\n    y()\n    return y(x(y(x)))",
+    ),
+]
+
+
+@pytest.mark.parametrize(("before", "after"), EDITS)
+def test_each_edit_of_a_function_without_source_counts(before: str, after: str) -> None:
+    first, same, edited = (definitions(f"def f(x, y):\n    {body}", "f") for body in (before, before, after))
+    assert first == same != edited
+
+
+def test_the_place_of_a_function_in_its_cell_does_not_count() -> None:
+    cell = "def build():\n    class Net:\n        width = 8\n    return Net"
+    assert definitions(cell, "build") == definitions("\n" * 3 + cell, "build")
+    assert definitions(cell, "build") == definitions("\n" * 300 + cell, "build")
+
+
+def test_the_order_within_a_set_does_not_count() -> None:
+    assert list(frozenset([0, 8])) != list(frozenset([8, 0]))  # as for strings in two processes
+    assert definitions("", "lambda x: x in {0, 8}") == definitions("", "lambda x: x in {8, 0}")
+
+
+def test_annotations_do_not_bring_the_seed_and_secrets_of_a_class_into_its_code() -> None:
+    def definitions_with_source(seed: int) -> bytes:
+        file = Path(f"cell{seed}.py").resolve()
+        file.write_text(f"class Net:\n    seed: int = {seed}\n    token: str = 'secret'\n")
+        names: dict[str, Any] = {"__name__": "__main__"}
+        exec(compile(file.read_text(), file, "exec", dont_inherit=True), names)
+        return own_code([], {"model": as_named(names["Net"])})[DEFINITIONS]
+
+    assert definitions_with_source(0) == definitions_with_source(1)
+    assert b"secret" not in definitions_with_source(0)
+
+
 def test_the_values_of_a_closure_count() -> None:
     cell = "def wide(n):\n    return lambda: [0] * n"
     assert definitions(cell, "wide(8)") == definitions(cell, "wide(8)") != definitions(cell, "wide(16)")

@@ -21,6 +21,7 @@ import numpy as np
 
 from roleml.shared.module_files import is_user_file
 from roleml.shared.referents import contents_of
+from roleml.shared.signatures import evaluates_annotations
 
 #: A summary of a collection has its length, and so many of its items.
 MOST_ITEMS = 32
@@ -133,7 +134,7 @@ class OwnCode:
         """Scan a function, a class or an object's class for user-written code, unless already scanned."""
         if not isinstance(value, type | FunctionType):
             value = type(value)
-        if id(value) in self._visited:
+        if id(value) in self._visited or evaluates_annotations(value):
             return
         self._visited.add(id(value))
         if isinstance(value, type):
@@ -189,7 +190,7 @@ def _user_methods(cls: type) -> list[FunctionType]:
             member = member.__func__
         elif isinstance(member, property):
             member = member.fget
-        while isinstance(member, FunctionType):
+        while isinstance(member, FunctionType) and not evaluates_annotations(member):
             if is_user_file(member.__code__.co_filename):
                 methods.append(member)
             member = getattr(member, "__wrapped__", None)
@@ -204,7 +205,7 @@ def _names_read(code: CodeType) -> tuple[list[str], list[str]]:
     for instruction in _instructions(code):
         if instruction.opname == "LOAD_GLOBAL":
             global_names.append(instruction.argval)
-        elif instruction.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+        elif instruction.opname in ("LOAD_ATTR", "LOAD_SUPER_ATTR"):
             attribute_names.append(instruction.argval)
     return global_names, attribute_names
 
