@@ -336,7 +336,7 @@ def _merge_hidden(run: re.Match[str]) -> str:
 
 
 def _string_constants(code: CodeType) -> set[str]:
-    """Return the constant texts in compiled code, without the long docstrings."""
+    """Return the constant texts in compiled code, without docstrings of several paragraphs, and templates."""
     texts = set()
     values: list[Any] = [code]
     for value in values:  # the list grows, which is several times faster than recursion
@@ -347,4 +347,4 @@ def _string_constants(code: CodeType) -> set[str]:
             values += value.co_consts
         elif kind is tuple or kind is frozenset:
             values += value
-    return {text for text in texts if "\n    " not in text}
+    return {text for text in texts if "\n\n" not in text and "\n    " not in text}

@@ -215,3 +215,17 @@ def test_a_windows_site_hides_a_path_without_a_drive_or_a_root(monkeypatch, path
 def test_the_words_after_a_windows_path_stay() -> None:
     text = "cannot read {}, and 3/4 of the rows at north/trainer are empty"
     assert module.without_paths(text.format(r"C:\ward\a.csv")) == text.format("…/a.csv")
+
+
+def test_a_long_docstring_is_not_a_phrase() -> None:
+    source = '''
+def read():
+    """Read a file.
+
+    Its name is {folder}Smith{ending}.
+    """
+    raise ValueError("the file is empty")
+'''
+    texts = module._string_constants(compile(source, "reader.py", "exec"))
+    assert "the file is empty" in texts
+    assert not any("Smith" in text for text in texts)
