@@ -32,6 +32,8 @@ AUTHORITY_DAYS = 90
 DAY_S = 86400
 #: The maximum number of actors to name for each version.
 MOST_NAMES = 10
+#: The major release that docs/reference/protocol.md specifies. Other implementations report it.
+_MAJOR_OF_PROTOCOL = "1"
 
 
 class Running(NamedTuple):

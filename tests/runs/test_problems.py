@@ -201,7 +201,7 @@ def test_only_an_incompatible_version_is_an_error(device: Device, version: str, 
 def test_another_implementation_needs_only_our_protocol(
     device: Device, version: str, levels: list[str]
 ) -> None:
-    device.report |= {"version": version, "implementation": "my-actor 0.1", "build": None}
+    device.report |= {"version": version, "implementation": "my-actor 0.1"}
     assert [each.level for each in problems(device.survey())] == levels
 
 
