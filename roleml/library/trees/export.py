@@ -68,22 +68,28 @@ def from_xgboost(content: Mapping[str, Any]) -> tuple[Problem, list[Tree]]:
 def _names_of_categories(problem: Problem) -> dict[str, Any]:
     """Return the names by which XGBoost translates the categories of a DataFrame.
 
-    XGBoost 3.2 cuts names from pandas at the wrong bytes unless all are ASCII. Without names, it uses codes.
+    XGBoost stores and sorts them as UTF-8 in signed bytes.
     """
-    columns = [problem.categories.get(name, []) for name in problem.inputs]
-    if not any(columns) or not all(name.isascii() for names in columns for name in names):
+    columns = [list(map(_signed_bytes, problem.categories.get(name, []))) for name in problem.inputs]
+    if not any(columns):
         return {"enc": [], "feature_segments": [], "sorted_idx": []}
     return {
         "enc": [
             {
                 "offsets": [0, *accumulate(map(len, names))] if names else [],
-                "values": [*"".join(names).encode()],
+                "values": [byte for name in names for byte in name],
             }
             for names in columns
         ],
         "feature_segments": [0, *accumulate(map(len, columns))],
-        "sorted_idx": [place for names in columns for place in range(len(names))],
+        "sorted_idx": [
+            place for names in columns for place in sorted(range(len(names)), key=names.__getitem__)
+        ],
     }
+
+
+def _signed_bytes(name: str) -> list[int]:
+    return memoryview(name.encode(errors="surrogatepass")).cast("b").tolist()
 
 
 def _written(tree: Tree, base: float, columns: int) -> dict[str, Any]:

@@ -163,7 +163,7 @@ class Growth:
         if not categorical:
             side = side.cumsum(axis=2)
         elif side.shape[2] >= SORTED_FROM:
-            order = np.argsort(self._leaf_weight(side), axis=1, kind="stable")
+            order = np.argsort(self._weight(side), axis=1, kind="stable")
             side = np.take_along_axis(side, order[None], axis=2).cumsum(axis=2)
         return np.concatenate([side, side + missing], axis=2) if missing.any() else side, order
 
@@ -173,12 +173,9 @@ class Growth:
             first = first - np.clip(first, -alpha, alpha)
         return np.asarray(-first / (sums[1] + max(self._options.reg_lambda, 1 / UNIT)))
 
-    def _leaf_weight(self, sums: Array) -> Array:
-        return np.where(sums[1] >= self._options.min_child_weight, self._weight(sums), 0.0)
-
     def _score(self, sums: Array) -> Array:
         return np.asarray(self._weight(sums) ** 2 * (sums[1] + self._options.reg_lambda))
 
     def _leaf(self, sums: Array) -> Node:
-        weight = float(self._leaf_weight(sums))
+        weight = float(self._weight(sums))
         return Node(weight * self._scale * self._options.learning_rate, float(sums[1]))

@@ -306,10 +306,18 @@ def test_the_file_of_a_tree_has_the_links_and_categories_of_xgboost() -> None:
     assert model["cats"]["enc"][1] == {"offsets": [0, 2, 3, 4], "values": list(b"abcd")}
 
 
-@pytest.mark.parametrize("categories", [{}, {"ward": ["ä", "b"]}])
-def test_only_categories_in_ascii_are_named_for_xgboost(categories: Any) -> None:
-    learner = to_xgboost(replace(NUMBERS, categories=categories), [])["learner"]
+def test_a_model_without_categories_names_none_for_xgboost() -> None:
+    learner = to_xgboost(replace(NUMBERS, categories={}), [])["learner"]
     assert learner["gradient_booster"]["model"]["cats"]["enc"] == []
+
+
+def test_categories_are_named_in_the_signed_bytes_of_xgboost() -> None:
+    """XGBoost 3.4 has written these values for the same names."""
+    learner = to_xgboost(replace(NUMBERS, categories={"ward": ["Zürich", "a", "東京"]}), [])["learner"]
+    names = learner["gradient_booster"]["model"]["cats"]
+    values = [90, -61, -68, 114, 105, 99, 104, 97, -26, -99, -79, -28, -70, -84]
+    assert names["enc"][1] == {"offsets": [0, 7, 8, 14], "values": values}
+    assert names["sorted_idx"] == [2, 0, 1]
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import json
+from itertools import combinations
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,7 @@ def frame(rows: Any) -> Any:
     [
         ((), {}),
         ((), {"reg_alpha": 3, "reg_lambda": 10, "gamma": 8, "min_child_weight": 20, "learning_rate": 0.5}),
+        ((), {"min_child_weight": 1000}),
         ((1,), {}),
         ((1,), {"scale_pos_weight": 3}),
         ((0, 2), {}),
@@ -53,6 +55,17 @@ def test_with_a_bin_for_each_value_the_trees_are_those_of_xgboost(
     )
 
 
+def test_categories_below_min_child_weight_get_the_best_of_all_splits(clinics: Any) -> None:
+    wards = np.repeat(np.array(list("abcdef"), object), 10)
+    risk = np.repeat([3.0, -2.0, 2.5, -3.0, 2.0, -2.5], 10)
+    options = {"max_depth": 1, "min_child_weight": 20, "reg_lambda": 0, "learning_rate": 1}
+    forest = clinics(TreeServer(1, trees=options), [{"ward": wards, "risk": risk}]).run()
+    sides = [np.isin(wards, chosen) for size in (2, 3) for chosen in combinations("abcdef", size)]
+    fits = [np.where(side, risk[side].mean(), risk[~side].mean()) for side in sides]
+    best = min(fits, key=lambda fit: np.square(fit - risk).sum())
+    np.testing.assert_allclose(forest.predict({"ward": wards}), best, atol=1e-4)
+
+
 def test_xgboost_reads_a_model_with_any_names(clinics: Any) -> None:
     rows = patients(300)
     rows["Größe"], rows["ward"] = (
@@ -62,8 +75,10 @@ def test_xgboost_reads_a_model_with_any_names(clinics: Any) -> None:
     rows["ward"][:40] = None
     forest = clinics(TreeServer(5), [rows]).run()
     booster, x = forest.to_xgboost(), frame(rows)
-    x["ward"] = x["ward"].cat.set_categories(json.loads(booster.attr("categories"))["ward"])
-    np.testing.assert_allclose(booster.inplace_predict(x), forest.predict(rows), atol=1e-5)
+    names = json.loads(booster.attr("categories"))["ward"]
+    for order in (names, names[::-1]):
+        x["ward"] = x["ward"].cat.set_categories(order)
+        np.testing.assert_allclose(booster.inplace_predict(x), forest.predict(rows), atol=1e-5)
     gains = booster.get_score(importance_type="total_gain")
     assert forest.importances() == pytest.approx(
         {name: each / sum(gains.values()) for name, each in gains.items()}, 1e-4
