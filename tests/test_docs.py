@@ -114,6 +114,7 @@ WRITTEN_BY_READERS = {"my_roles.py", "screening.py", "train.py"}
 OF_OTHERS = {
     *("tz_convert", "tz_localize"),
     "reload",
+    "set_start_method",
     "TensorDataset",
     "PyDataset",
     "NoNewPrivileges",
