@@ -1,8 +1,8 @@
 """A guess of the file that a user's dataset or reader has failed to read. Many errors do not name it.
 
-The guess comes from the variables of the failed functions. A traceback lacks those of a comprehension, such
-as `file` in `[parse(file.read_text()) for file in files]`, since Python clears them when an error leaves the
-comprehension. So `sys.monitoring` records the variables at the moment of the error.
+The guess comes from the variables of the failed functions. A traceback lacks a comprehension's variables,
+such as `file` in `[parse(file.read_text()) for file in files]`, since Python clears them when an error
+leaves the comprehension. So `sys.monitoring` records the variables at the moment of the error.
 """
 
 from __future__ import annotations
