@@ -31,8 +31,13 @@ from tests.frameworks.series_samples import SERIES_TASKS, WINDOW, check_windows
 pytestmark = pytest.mark.filterwarnings("ignore:__array__ implementation:DeprecationWarning")
 
 
+def with_32_bits(array: Any) -> Any:
+    """Narrow an array for a direct call of Keras, since JAX warns of 64 bits."""
+    return array.astype({"int64": "int32", "float64": "float32"}.get(array.dtype.name, array.dtype))
+
+
 def fit(model: Any, data: Any, epochs: int = 1) -> Any:
-    model.fit(*data, batch_size=8, epochs=epochs, shuffle=False, verbose=0)
+    model.fit(*map(with_32_bits, data), batch_size=8, epochs=epochs, shuffle=False, verbose=0)
     return model
 
 

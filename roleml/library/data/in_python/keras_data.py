@@ -56,8 +56,7 @@ class KerasSamples:
         if not _is_py_dataset(batches):
             yield from batches.as_numpy_iterator()
             return
-        if hasattr(batches, "on_epoch_begin"):  # early versions of Keras 3 lack it
-            batches.on_epoch_begin()
+        batches.on_epoch_begin()
         for number in count() if self.is_endless else range(batches.num_batches):
             yield batches[number]
         batches.on_epoch_end()

@@ -544,7 +544,7 @@ class KerasModel:
             labels = as_array(y)
             if needs_one_hot:
                 labels = (labels[..., None] == np.arange(self._width)).astype(np.float32)
-            yield self._inputs(x), labels
+            yield _with_backend_dtype(self._inputs(x)), _with_backend_dtype(labels)
 
     def _batches_for_keras(self, data: Iterable[Any]) -> Iterator[Any] | None:
         """Return a generator of batches for `fit` or `evaluate`, or None if there are no batches."""
@@ -576,6 +576,17 @@ class KerasModel:
         import keras
 
         return [tuple(map(keras.ops.convert_to_tensor, pair)) for pair in self._pairs(data)]
+
+
+def _with_backend_dtype(array: Any) -> Any:
+    """Return an array with the dtype in which the backend computes. JAX warns if it must narrow 64 bits."""
+    import keras
+
+    if keras.backend.backend() != "jax":
+        return array
+    import jax
+
+    return array.astype(jax.dtypes.canonicalize_dtype(array.dtype), copy=False)
 
 
 def _with_call_after_steps(data: Iterable[Any], call: Callable[[Any], object]) -> tuple[Iterator[Any], Any]:
