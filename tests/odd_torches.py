@@ -1,4 +1,4 @@
-"""Old versions of torch, and objects that a program may have under its name in `sys.modules`."""
+"""Objects that a program may have under the name of torch in `sys.modules`."""
 
 from __future__ import annotations
 
@@ -20,18 +20,3 @@ STAND_INS = {
     "partial import": lambda: SimpleNamespace(is_grad_enabled=torch.is_grad_enabled),
     "broken lazy module": lambda: BrokenLazyModule("torch"),
 }
-OLD_VERSIONS = ["2.3", "2.4"]
-
-
-def imitate_version(monkeypatch, version):
-    """Let `torch.is_autocast_enabled` reject the devices that it rejects in an old version."""
-    original = torch.is_autocast_enabled
-
-    def is_autocast_enabled(*device):
-        if device and version == "2.3":
-            raise TypeError("torch.is_autocast_enabled() takes no arguments")
-        if device == ("mps",):
-            raise RuntimeError("unknown device type for autocast")
-        return original(*device)
-
-    monkeypatch.setattr(torch, "is_autocast_enabled", is_autocast_enabled)

@@ -207,7 +207,7 @@ def current_modes() -> TorchModes:
         may_have_device = torch.overrides.has_torch_function_unary(None)  # a default device intercepts calls
         has_autocast = any(map(torch.is_autocast_enabled, AUTOCAST_DTYPES))
         are_default = torch.is_grad_enabled() and not has_autocast and not may_have_device
-    except Exception:  # noqa: BLE001  # an old torch, a partial import or a mock would end a pool's thread
+    except Exception:  # noqa: BLE001  # a partial import or a mock would end a pool's thread
         are_default = False
     return DEFAULT_MODES if are_default else read_modes()
 

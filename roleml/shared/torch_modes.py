@@ -36,15 +36,8 @@ def imported_torch() -> Any:
 
 
 def autocast_dtypes(torch: Any) -> dict[str, Any]:
-    """Return the default type of autocast for each kind of device that this version of torch can query."""
-    dtypes = {}
-    for device, dtype in AUTOCAST_DTYPES.items():
-        try:
-            torch.is_autocast_enabled(device)
-        except RuntimeError, TypeError:  # 2.4 lacks mps, and earlier versions take no device
-            continue
-        dtypes[device] = getattr(torch, dtype)
-    return dtypes
+    """Return the default type of autocast for each kind of device."""
+    return {device: getattr(torch, dtype) for device, dtype in AUTOCAST_DTYPES.items()}
 
 
 def read_modes() -> TorchModes:
@@ -52,7 +45,7 @@ def read_modes() -> TorchModes:
     with suppress(Exception):  # a pool's thread would end
         torch = imported_torch()
         if torch is not None:
-            enabled = filter(torch.is_autocast_enabled, autocast_dtypes(torch))
+            enabled = filter(torch.is_autocast_enabled, AUTOCAST_DTYPES)
             autocast = {device: torch.get_autocast_dtype(device) for device in enabled}
             return TorchModes(torch.is_grad_enabled(), autocast, _default_device(torch))
     return DEFAULT_MODES

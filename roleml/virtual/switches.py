@@ -8,7 +8,7 @@ from typing import Any
 
 import greenlet
 
-from roleml.shared.torch_modes import autocast_dtypes, imported_torch
+from roleml.shared.torch_modes import AUTOCAST_DTYPES, autocast_dtypes, imported_torch
 from roleml.shared.waiting import Pause
 from roleml.virtual.torch_waits import refuse_wait_in_torch
 
@@ -60,7 +60,7 @@ def _usual_modes() -> list[Any]:
         contexts += [torch.inference_mode(False), torch.enable_grad()]
     torch.autocast_increment_nesting()
     depth = torch.autocast_decrement_nesting()  # torch tells the depth only when it changes
-    if depth or any(map(torch.is_autocast_enabled, autocast_dtypes(torch))):
+    if depth or any(map(torch.is_autocast_enabled, AUTOCAST_DTYPES)):
         contexts.append(_outside_autocast(torch, depth))
     return contexts
 

@@ -50,5 +50,5 @@ def _has_hooks_for_saved_tensors(torch: Any) -> bool:
             return False
     except RuntimeError:
         return True
-    except AttributeError:  # torch is older than 1.13, or is still being imported
+    except AttributeError:  # torch is still being imported
         return False

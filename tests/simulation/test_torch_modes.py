@@ -11,7 +11,7 @@ import torch
 import roleml.essentials as rml
 from roleml.simulation import Experiment, run
 from tests.imports import ROOT
-from tests.odd_torches import OLD_VERSIONS, STAND_INS, imitate_version
+from tests.odd_torches import STAND_INS
 
 pytestmark = pytest.mark.slow
 
@@ -91,12 +91,8 @@ class OddTorchUser(rml.Role, rml.Runnable):
         self.variant = variant
 
     def run(self):
-        is_old = self.variant in OLD_VERSIONS
-        with pytest.MonkeyPatch.context() as patch, torch.set_grad_enabled(not is_old):
-            if is_old:
-                imitate_version(patch, self.variant)
-            else:
-                patch.setitem(sys.modules, "torch", STAND_INS[self.variant]())
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setitem(sys.modules, "torch", STAND_INS[self.variant]())
             has_gradients = self.call_task(self.id, "has_gradients").result()
         self.metrics.log(1, has_gradients=int(has_gradients))
 
@@ -105,8 +101,8 @@ class OddTorchUser(rml.Role, rml.Runnable):
         return torch.is_grad_enabled()
 
 
-@pytest.mark.parametrize("variant", [*OLD_VERSIONS, *STAND_INS])
-def test_the_virtual_clock_works_with_an_old_torch_or_a_stand_in(variant):
+@pytest.mark.parametrize("variant", STAND_INS)
+def test_the_virtual_clock_works_with_a_stand_in_for_torch(variant):
     roles = {"user": {"class": f"{__name__}.OddTorchUser", "options": {"variant": variant}}}
     config = {"profiles": [{"name": "lab", "roles": roles}], "experiment": {"clock": "virtual", "workers": 1}}
     outcome = run(Experiment(ROOT / "app.yaml", config).quieter())

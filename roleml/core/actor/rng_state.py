@@ -10,7 +10,7 @@ import threading
 import time
 import zlib
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any
 
@@ -313,16 +313,15 @@ def comparable_states() -> list[Any]:
     """Return the states of `capture` in a form that can be compared with `==`."""
     states = capture()
     on_devices = [state for name in states if name.startswith("torch.") for state in states[name]]
-    parts = [states["random"], states.get("torch"), *on_devices, *states.get("numpy", ())]
+    parts: list[Any] = [states["random"], states.get("torch"), *on_devices, *states.get("numpy", ())]
     return [part.tolist() if hasattr(part, "tolist") else part for part in parts]
 
 
 def _accelerators(torch: Any) -> dict[str, Any]:
     """Return torch's module for each type of accelerator, by its name. A plugin can add a type."""
     kinds = ["cuda", "mps", "xpu"]
-    with suppress(RuntimeError):  # torch 2.6 raises it if there is no accelerator
-        if (current := torch.accelerator.current_accelerator()) is not None:
-            kinds.append(current.type)
+    if (current := torch.accelerator.current_accelerator()) is not None:
+        kinds.append(current.type)
     return {f"torch.{kind}": getattr(torch, kind) for kind in kinds if hasattr(torch, kind)}
 
 

@@ -12,7 +12,7 @@ import torch
 import roleml.essentials as rml
 from roleml.shared.executors import ElasticPool, restore_modes
 from tests.actors import DEADLINE_S, Actors, Emitter, Probe, at, in_thread
-from tests.odd_torches import OLD_VERSIONS, STAND_INS, imitate_version
+from tests.odd_torches import STAND_INS
 
 CHANGES = {
     "gradients": lambda: torch.set_grad_enabled(False),
@@ -139,14 +139,6 @@ def test_a_job_such_as_a_callback_leaves_no_mode_in_its_thread(change):
     is_queued.set()
     thread = seen.get(timeout=DEADLINE_S)
     assert seen.get(timeout=DEADLINE_S) == (thread, USUAL, 0)
-
-
-@pytest.mark.parametrize("version", OLD_VERSIONS)
-def test_an_old_torch_keeps_the_gradient_mode_of_each_actor(probe, monkeypatch, version):
-    imitate_version(monkeypatch, version)
-    probe.call_task(at("player/worker"), "change", {"change": "gradients"}).result(DEADLINE_S)
-    assert probe.call(at("learner/worker"), "look") == USUAL
-    assert probe.call(at("player/worker"), "look") == [False, *USUAL[1:]]
 
 
 @pytest.mark.parametrize("stand_in", STAND_INS)

@@ -107,10 +107,7 @@ _OPTIONS = frozenset(each.name for each in fields(UpdateRule))
 
 def read_update_rule(optimizer: Optimizer, group: dict[str, Any]) -> UpdateRule:
     """Return the current options of one of an optimiser's `param_groups`."""
-    options = _float_options(group, optimizer.defaults.keys())
-    if type(optimizer) is AdamW:  # torch 2.6 does not have the option
-        options["decoupled_weight_decay"] = True
-    return UpdateRule(**options)
+    return UpdateRule(**_float_options(group, optimizer.defaults.keys()))
 
 
 def _float_options(options: Mapping[str, Any], names: Set[str]) -> dict[str, Any]:
