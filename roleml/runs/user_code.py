@@ -297,7 +297,7 @@ def _disassemble(code: CodeType) -> str:
 
     The text is the same in each process, and wherever the code stands in its file.
     """
-    parts = []
+    parts: list[str] = []
     for instruction in dis.get_instructions(code):
         if instruction.opname == "STORE_NAME" and instruction.argval == "__firstlineno__":
             parts.pop()  # the line number of a class
@@ -313,7 +313,7 @@ def _format_argument(instruction: dis.Instruction) -> str:
         return _disassemble(value)
     if isinstance(value, frozenset):  # the order of its strings differs between processes
         return f"{{{', '.join(sorted(map(repr, value)))}}}"
-    if instruction.jump_target is not None:
+    if instruction.opcode in dis.hasjump:
         return f"to {instruction.jump_target}"
     return instruction.argrepr or ("" if instruction.arg is None else str(instruction.arg))
 

@@ -204,7 +204,7 @@ class Loader(yaml.SafeLoader):
         self.__depth, self.__is_included = 0, bool(including)
         self.__includes = 0
 
-    def compose_node(self, parent: Node | None, index: Any) -> Node | None:
+    def compose_node(self, parent: Node | None, index: Any) -> Node:
         _check_nesting(self.__depth, parent)
         self.__depth += 1
         node = super().compose_node(parent, index)

@@ -88,7 +88,7 @@ def cross_entropy(logits: Array, y: Array) -> tuple[float, Array]:
         one_hot = y[:, None] == np.arange(logits.shape[1])
         likelihoods = outputs[one_hot]
     clipped = np.minimum(np.maximum(likelihoods, EPSILON), _ALMOST_ONE)  # `np.clip` is far slower
-    return -np.add.reduce(np.log(clipped), None, np.float64), outputs - one_hot
+    return -np.float64(np.add.reduce(np.log(clipped), None, np.float64)), outputs - one_hot
 
 
 class Gradients:

@@ -97,7 +97,8 @@ def _ranges(ask: Ask, columns: list[str], deviation: float, least: int) -> dict[
             counts = add_noise(exact.astype(float), deviation)
             if not len(used := np.flatnonzero(counts > CLEARLY * deviation + least)):
                 continue
-            first, last = max(used[0] - 1, int(zoom > 0)), min(used[-1] + 2, len(counts) - (zoom > 0))
+            first = max(int(used[0]) - 1, int(zoom > 0))
+            last = min(int(used[-1]) + 2, len(counts) - (zoom > 0))
             # Noise decides which bins seem to be used if the values are spread over many of them.
             close = 0 < last - first <= PARTS // 2 and counts[first:last].sum() > 0.95 * counts.sum()
             if not zoom or close:

@@ -140,7 +140,7 @@ def scatter[SomeRow: Row](values: SomeRow, positions: Array, size: int) -> SomeR
     check_positions(values, positions, size)
 
     def read(start: int, end: int) -> Array:
-        first, last = np.searchsorted(positions, (start, end))
+        first, last = np.searchsorted(positions, (start, end)).tolist()
         return scatter(part_of(values, first, last), positions[first:last] - start, end - start)
 
     return cast(SomeRow, LazyRow(size, read))

@@ -136,7 +136,7 @@ def differing_settings(
     if all(isinstance(value, Mapping) for value in present) and _all_equal(
         [each.get("type") for each in present]
     ):
-        mappings = [{} if value is MISSING else value for value in values]
+        mappings: list[Mapping[Any, Any]] = [{} if value is MISSING else value for value in values]
         one_class = _all_equal([[each.get("class"), each.get("constructor")] for each in present])
         for key in dict.fromkeys(key for each in mappings for key in each):
             for key_path, variants in differing_settings(

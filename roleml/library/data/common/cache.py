@@ -15,7 +15,7 @@ from roleml.library.data.common.folder_layout import folders_in
 
 _MAX_RESULTS = 4
 #: the types that a key has by value; the check for the last one is the slowest
-_SCALARS = (type(None), str, bytes, int, float, os.PathLike)
+_SCALARS = (type(None), str, bytes, int, float)
 #: the number of paths that are checked for changes on each use of a result
 _PATHS_CHECKED_ON_EACH_USE = 100
 #: the minimum time between two checks of all paths
@@ -87,8 +87,11 @@ def _cache_key(value: Any) -> Hashable:
 
     Scalars, paths, dicts and lists of up to 10,000 items count by content, and all else by identity.
     """
+    kind: type = type(value)
+    if isinstance(value, os.PathLike):  # it need not be hashable
+        return kind, os.fspath(value)
     if isinstance(value, _SCALARS):
-        return type(value), value
+        return kind, value
     if isinstance(value, dict):
         return tuple(zip(value, map(_cache_key, value.values()), strict=True))
     if isinstance(value, list | tuple) and len(value) <= 10_000:

@@ -53,7 +53,8 @@ def value_names(option: str, values: Any) -> Array:
     if array.dtype == object:
         return np.array(list(map(_name_or_none, array.ravel())), object)
     distinct, places = np.unique(array.ravel(), return_inverse=True)
-    return np.array(list(map(_name_or_none, distinct)), object)[places]
+    names: Array = np.array(list(map(_name_or_none, distinct)), object)
+    return names.take(places)
 
 
 def _name_or_none(value: Any) -> str | None:

@@ -28,8 +28,8 @@ def category_caveat_kind(column: Column, codes: Array, is_known: Array) -> Cavea
     rows = np.bincount(codes[~np.isnan(codes)].astype(int), minlength=len(column.categories))
     _, category_of_code = np.unique(np.array(column.categories, object), return_inverse=True)
     is_frequent = np.bincount(category_of_code, rows)[category_of_code] >= floors().min_count
-    unknown = rows[is_frequent & ~is_known].sum()
-    missing = len(codes) - rows[is_frequent].sum()
+    unknown = int(rows[is_frequent & ~is_known].sum())
+    missing = len(codes) - int(rows[is_frequent].sum())
     if is_large_share(unknown, len(codes)):
         return CaveatKind.UNKNOWN_CATEGORIES
     if is_large_share(unknown + missing, len(codes)):

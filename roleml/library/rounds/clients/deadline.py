@@ -30,7 +30,8 @@ class RoundDeadline:
         Raises:
             ValueError: `given` is something else.
         """
-        if not (given in (None, "auto") or (isinstance(given, int | float) and given > 0)):
+        is_duration = isinstance(given, int | float) and given > 0
+        if not is_duration and given not in (None, "auto"):
             raise option_error("deadline_s", f"is {given!r}; write a number of seconds, or auto")
         self._given = given
         self._seconds: deque[float] = deque(maxlen=REMEMBERED)
