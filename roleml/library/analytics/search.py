@@ -112,11 +112,16 @@ def blurred(values: Array, least: int) -> Array:
     width = np.where(inner > 0, inner, values[last] - values[first])
     if len(values) < least:
         width[:] = np.inf
-    width = np.minimum(np.where(width > 0, width, np.inf), np.where(middle, np.abs(middle), 1))
-    power = np.floor(np.log10(np.maximum(width, 1 / LARGEST)))
+    width = np.where(width > 0, width, np.inf)
+    magnitude = np.where(middle, abs(middle), 1)
+    width = np.minimum(width, magnitude)
+    width = np.maximum(width, 1 / LARGEST)
+    exponent = np.log10(width)
+    power = np.floor(exponent)
     up, down = 10 ** np.maximum(-power, 0), 10 ** np.maximum(power, 0)  # both are whole, so 36.6 is exact
     counts = np.searchsorted(values, values, side="right") - np.searchsorted(values, values)
-    rounded = np.repeat(np.round(middle * up / down) * down / up, last - first + 1)
+    steps = np.round(middle * up / down)
+    rounded = np.repeat(steps * down / up, last - first + 1)
     return np.sort(np.where(counts >= least, values, rounded))
 
 

@@ -340,7 +340,9 @@ def _class_balanced_rows(rows: Array, labels: Array, size: int) -> Array:
     """Return up to `size` rows, with equally many of each class that has enough. They keep their order."""
     order = np.argsort(labels, kind="stable")
     place_in_class = np.arange(len(rows)) - np.searchsorted(labels[order], labels[order])
-    return np.asarray(rows[np.sort(order[np.argsort(place_in_class, kind="stable")[:size]])])
+    first = np.argsort(place_in_class, kind="stable")[:size]
+    chosen = np.sort(order[first])
+    return np.asarray(rows[chosen])
 
 
 def _target_rarely_changes(changes: Array, compared: Array, y: Array, allowed_changes: int) -> Array:

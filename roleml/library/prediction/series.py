@@ -98,7 +98,9 @@ class NewSeries:
         is_named = bool(source.naming_columns) or self._preparation.options.series == "file"
         if only_calibrated and is_named:
             is_lacking = np.array([list(map(each.lacks_series, names)) for each in self._calibrations])
-            self._indices = self._indices[~is_lacking[self._owners[self._indices], numbers[self._indices]]]
+            owners, series = self._owners[self._indices], numbers[self._indices]
+            is_calibrated = ~is_lacking[owners, series]
+            self._indices = self._indices[is_calibrated]
         pairs = np.column_stack([self._owners[self._indices], numbers[self._indices]])
         distinct, places = np.unique(pairs, axis=0, return_inverse=True)
         calibrations = [

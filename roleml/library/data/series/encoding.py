@@ -32,14 +32,19 @@ class SortedRows(NamedTuple):
         rows = read_rows(self.order[positions])
         for place, donors in self.donors.items():
             holes = np.flatnonzero(np.isnan(rows[:, place]))
-            rows[holes, place] = read_rows(self.order[donors[positions[holes]]])[:, place]
+            sources = donors[positions[holes]]
+            donated = read_rows(self.order[sources])
+            rows[holes, place] = donated[:, place]
         return rows
 
     def contributing_rows(self, positions: Array) -> Array:
         """Return each row of the table once from which these positions get a value. Empty steps give none."""
         donors = (each[positions] for each in self.donors.values())
         used = np.unique(np.concatenate([positions, *donors]))
-        return np.asarray(self.order[used if self.is_empty is None else used[~self.is_empty[used]]])
+        if self.is_empty is not None:
+            is_empty = self.is_empty[used]
+            used = used[~is_empty]
+        return np.asarray(self.order[used])
 
 
 @dataclass(frozen=True)
