@@ -101,7 +101,7 @@ def list_trainings() -> dict[str, Options]:
         "rounds/precision": {**module, "precision": "bf16"},
         "predictions/table": table,
         "predictions/regression": {**regression, "model": models.make_regressor},
-        "predictions/logistic": {**module, "model": LogisticRegression(C=0.01)},
+        "predictions/logistic": {**module, "model": LogisticRegression(alpha=100)},
         "predictions/trees": {**trees, "target": "cost"},
         "predictions/images": images,
         "predictions/texts": {**pretrained, "data": (data.make_texts(), labels)},

@@ -24,7 +24,7 @@ def test_the_synthetic_data_have_the_distribution_of_the_paper() -> None:
     means = np.array([x.mean(0) for x, _ in clients])
     assert (means.mean(1).std(), means.std(1).mean()) == pytest.approx((1, 1), rel=0.15)
     x, y = next((x, y) for x, y in clients if len(y) < 1000 and np.bincount(y).max() < 0.7 * len(y))
-    assert LogisticRegression(C=1e6, max_iter=5000).fit(x - x.mean(0), y).score(x - x.mean(0), y) == 1
+    assert LogisticRegression(alpha=1e-6, max_iter=5000).fit(x - x.mean(0), y).score(x - x.mean(0), y) == 1
 
 
 def test_a_short_run_is_stored_and_shown_as_partial(tmp_path: Path) -> None:

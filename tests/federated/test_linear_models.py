@@ -65,7 +65,7 @@ def test_skewed_digits_reach_the_accuracy_of_the_fit_on_all_rows() -> None:
     assert run.result["test_accuracy"] > right - 0.05
 
 
-@pytest.mark.parametrize("estimator", [LogisticRegression(C=0.1), LinearRegression(), Ridge(30)], ids=str)
+@pytest.mark.parametrize("estimator", [LogisticRegression(alpha=10), LinearRegression(), Ridge(30)], ids=str)
 @pytest.mark.check
 def test_one_client_has_the_result_of_scikit_learn(estimator: Any) -> None:
     y = Y if isinstance(estimator, LogisticRegression) else Y + 0.5
@@ -109,9 +109,9 @@ def test_old_sites_get_only_runs_with_their_own_rule(architecture: str, needs: l
 
 def test_the_pooled_baseline_has_the_fit_of_scikit_learn() -> None:
     options = {"rounds": 2, "test": 0.2, "validation": 0.2, "metric": "loss", "baselines": True}
-    run = train(LogisticRegression(C=0.01), SIMILAR, **options)
+    run = train(LogisticRegression(alpha=100), SIMILAR, **options)
     x, y = run.data.arrays("test")
-    right = log_loss(y, LogisticRegression(C=0.01).fit(*run.data.arrays("train")).predict_proba(x))
+    right = log_loss(y, LogisticRegression(alpha=100).fit(*run.data.arrays("train")).predict_proba(x))
     assert f"{right:.3f}" == next(
         line.split()[-1] for line in str(run).splitlines() if line.split()[0] == "mean"
     )

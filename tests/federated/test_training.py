@@ -308,7 +308,7 @@ def test_a_pipeline_gets_the_numbers_of_a_table_as_they_are() -> None:
 
 
 def test_random_features_are_the_same_at_all_clients_and_in_the_result() -> None:
-    trained = train(make_pipeline(RBFSampler(gamma=0.1), LogisticRegression(C=100)), seed=3)
+    trained = train(make_pipeline(RBFSampler(gamma=0.1), LogisticRegression(alpha=0.01)), seed=3)
     assert trained.model.score(*trained.data.arrays("test")) == trained.result["test_accuracy"] > 0.8
 
 

@@ -332,8 +332,8 @@ def test_a_logistic_regression_on_sites_reaches_the_fit_on_all_rows(world: World
             undo.callback(file.write_text, file.read_text())
             np.savetxt(file, own, "%g", ",", header="a,b,ill", comments="")
         options = {"target": "ill", "rounds": 15, "test": 0, "validation": 0, "normalize": False}
-        run = federated.train(LogisticRegression(C=0.05), "patients", **options, **at_hub(world))
-    right = LogisticRegression(C=0.05).fit(x, y)
+        run = federated.train(LogisticRegression(alpha=20), "patients", **options, **at_hub(world))
+    right = LogisticRegression(alpha=20).fit(x, y)
     np.testing.assert_allclose(run.model.predict_proba(x), right.predict_proba(x), atol=0.02)
 
 

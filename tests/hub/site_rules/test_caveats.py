@@ -136,7 +136,7 @@ def test_the_caveat_warns_of_the_bias_from_the_dropped_cases_of_a_small_clinic(
     monkeypatch.delenv("ROLEML_KEYS")
     columns = schema(target="bled", drug="number")
     columns["inputs"][0] |= {"mean": 0.0, "std": 1.0}
-    model = {"model": "sklearn.linear_model.LogisticRegression", "model_args": {"C": 1e6}}
+    model = {"model": "sklearn.linear_model.LogisticRegression", "model_args": {"alpha": 1e-6}}
     run = network_run(**model, schema=columns, updates=None, rounds=30, validation=0, test=0)
     seen = sites.run(run, {"min_count": 5})
     odds_ratio = math.exp(federated.load(seen.folder).model.coef_[0, 0])

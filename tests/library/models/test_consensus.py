@@ -17,10 +17,7 @@ STANDARD = RANDOM.normal(size=(240, 3))
 X = STANDARD * [1, 5, 0.2] + [0, 3, 1]
 NUMBERS = 500 + 100 * (STANDARD + RANDOM.normal(size=X.shape))
 CLASSES = NUMBERS.argmax(axis=1)
-#: before scikit-learn 1.8, `l1_ratio` needs this argument
-ELASTIC = {"penalty": "elasticnet"} if LogisticRegression().l1_ratio is None else {}
-#: since scikit-learn 1.10, `alpha` replaces its inverse `C`
-STRONG = {"alpha": 100} if hasattr(LogisticRegression(), "alpha") else {"C": 0.01}
+STRONG = {"alpha": 100}
 
 
 def federate(
@@ -57,9 +54,9 @@ def federate(
     [
         {},
         STRONG,
-        {"fit_intercept": False, "C": 0.1},
+        {"fit_intercept": False, "alpha": 10},
         {"class_weight": {1: 3}},
-        {"solver": "saga", "l1_ratio": 0.8, "C": 0.1, **ELASTIC},
+        {"solver": "saga", "l1_ratio": 0.8, "alpha": 10},
     ],
     ids=str,
 )
@@ -71,6 +68,13 @@ def test_a_logistic_regression_reaches_the_fit_on_all_rows(options: Any, classes
         clone(estimator).fit(X, y).predict_proba(X),
         atol=0.005,
     )
+
+
+@pytest.mark.parametrize("rounds", [1, 3])
+def test_the_deprecated_c_trains_like_its_inverse_without_a_warning(rounds: int) -> None:
+    parts = np.split(np.arange(len(X)), [40, 120, 170])
+    found = federate(LogisticRegression(C=0.01), CLASSES, rounds, parts=parts)
+    np.testing.assert_allclose(found, federate(LogisticRegression(**STRONG), CLASSES, rounds, parts=parts))
 
 
 @pytest.mark.slow

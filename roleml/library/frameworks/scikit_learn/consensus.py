@@ -15,7 +15,9 @@ penalty, so its corrections begin with the penalty's gradient. From zero, the se
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from numbers import Real
 from typing import Any
 
 import numpy as np
@@ -46,9 +48,26 @@ _TINY_WEIGHT = 1e-3
 
 
 def is_logistic(estimator: Any) -> bool:
-    """Tell whether an estimator has the `fit` of a binary or multinomial `LogisticRegression`."""
-    has_its_fit = getattr(type(estimator), "fit", None) is LogisticRegression.fit
-    return has_its_fit and getattr(estimator, "multi_class", None) != "ovr"
+    """Tell whether an estimator has the `fit` of `LogisticRegression`."""
+    return getattr(type(estimator), "fit", None) is LogisticRegression.fit
+
+
+@contextmanager
+def alpha_instead_of_c(estimator: Any) -> Iterator[None]:
+    """Give a `LogisticRegression` its deprecated `C` as `alpha`, within the context.
+
+    Stored models and runs have `C`, and `fit` would warn of it. Invalid options stay, for `fit` to reject.
+    """
+    inverse: Any = getattr(estimator, "C", None)
+    is_logistic_with_c = is_logistic(estimator) and isinstance(inverse, Real) and float(inverse) > 0
+    if not is_logistic_with_c or estimator.alpha != 1:
+        yield
+        return
+    estimator.C, estimator.alpha = "deprecated", 1 / inverse
+    try:
+        yield
+    finally:
+        estimator.C, estimator.alpha = inverse, 1.0
 
 
 def is_least_squares(estimator: Any) -> bool:
@@ -223,9 +242,8 @@ class Consensus:
             if (step > share * sizes).any():
                 return False
         limit = _STANDARD_ERRORS / math.sqrt(max(rows, self._rows, 1) * self._pull * _FURTHER_STEPS)
-        if is_squares:
-            limit *= _RESIDUALS * np.linalg.norm(after[:-1], axis=0)
-        return bool((np.linalg.norm(step, axis=0) <= limit).all())
+        unit = _RESIDUALS * np.linalg.norm(after[:-1], axis=0) if is_squares else 1.0
+        return bool((np.linalg.norm(step, axis=0) <= limit * unit).all())
 
     @staticmethod
     def may_have_stalled(weights: Array) -> bool:
@@ -302,14 +320,10 @@ def _penalties(estimator: Any) -> tuple[float, float | Array]:
         return ratio * estimator.alpha, (1 - ratio) * estimator.alpha
     if not is_logistic(estimator):
         return 0.0, np.asarray(getattr(estimator, "alpha", 0.0), float)
-    penalty = getattr(estimator, "penalty", "")  # since scikit-learn 1.8, `l1_ratio` and `C` suffice
-    if penalty is None:
-        return 0.0, 0.0
-    ratio = {"l1": 1.0, "l2": 0.0}.get(penalty, estimator.l1_ratio or 0.0)
-    inverse_strength = getattr(estimator, "C", None)
-    if isinstance(inverse_strength, str | None):  # since scikit-learn 1.10, `alpha` counts unless `C` is set
-        return ratio * estimator.alpha, (1 - ratio) * estimator.alpha
-    return ratio / inverse_strength, (1 - ratio) / inverse_strength
+    inverse = getattr(estimator, "C", None)
+    alpha = 1 / float(inverse) if isinstance(inverse, Real) else estimator.alpha
+    ratio = estimator.l1_ratio or 0.0
+    return ratio * alpha, (1 - ratio) * alpha
 
 
 def _row_weights(estimator: Any, one_hot: Array) -> Array:

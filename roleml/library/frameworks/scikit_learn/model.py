@@ -15,7 +15,7 @@ from sklearn.pipeline import Pipeline
 from sklearn.utils.class_weight import compute_sample_weight
 
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.frameworks.scikit_learn.consensus import Consensus, is_least_squares
+from roleml.library.frameworks.scikit_learn.consensus import Consensus, alpha_instead_of_c, is_least_squares
 from roleml.library.frameworks.scikit_learn.options import build_estimator, has_sklearn_options
 from roleml.library.frameworks.scikit_learn.pipelines import Steps
 from roleml.library.models.arrays import as_labels, as_metrics
@@ -45,13 +45,21 @@ def weights_of(estimator: Any) -> dict[str, Any]:
         return weights
     if not hasattr(estimator, "coef_") or "warm_start" not in options:
         raise TypeError(f"{name} cannot continue training from averaged weights; {_SUITABLE}")
-    if options.get("solver") == "liblinear" or options.get("average"):
-        if options.get("average"):
-            option = "average"
-        else:
-            option = "solver"
-        raise TypeError(f"{name} ignores the server's weights with {option}={options[option]!r}; remove it")
+    _check_uses_given_weights(estimator)
     return _linear_weights(estimator)
+
+
+def _check_uses_given_weights(estimator: Any) -> None:
+    """Raise TypeError if an option makes the estimator ignore the weights from which it should start."""
+    options = estimator.get_params()
+    if options.get("average"):
+        option = "average"
+    elif options.get("solver") == "liblinear":
+        option = "solver"
+    else:
+        return
+    name = type(estimator).__name__
+    raise TypeError(f"{name} ignores the server's weights with {option}={options[option]!r}; remove it")
 
 
 def _linear_weights(estimator: Any) -> dict[str, Any]:
@@ -196,6 +204,7 @@ class EstimatorModel:
             raise TypeError(
                 f"{name} is not for the task {self._task}; change the model, or the option 'task'"
             )
+        _check_uses_given_weights(estimator)
         if options.get("random_state", 0) is None:
             estimator.set_params(random_state=seed % 2**32)
         if isinstance(options.get("batch_size"), int):
@@ -218,7 +227,8 @@ class EstimatorModel:
         elif self._has_closed_form:
             estimator.fit(x + np.eye(*x.shape), y)  # some solvers divide by the size of the samples
         else:
-            estimator.set_params(warm_start=True).fit(x, y)
+            with alpha_instead_of_c(estimator):
+                estimator.set_params(warm_start=True).fit(x, y)
         weights = self._weights_of(estimator)
         if "coef_" in weights:
             load_weights(estimator, {name: np.zeros_like(array) for name, array in weights.items()})
@@ -278,7 +288,8 @@ class EstimatorModel:
                     check_cancelled()
                     self.estimator.partial_fit(x, y)
         else:
-            self._fit_all_at_once(list(batches))
+            with alpha_instead_of_c(self.estimator):
+                self._fit_all_at_once(list(batches))
         return {}
 
     def _training_targets(self, y: Any) -> Any:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import json
-import math
 import warnings
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -23,6 +22,16 @@ NOT_FOR_WHOLE_FITS = (
 _FOR_PREDICTING = "activation fit_intercept hidden_layer_sizes link loss multi_class power".split()
 #: scikit-learn's default for an option that it is about to remove
 _UNSET = "deprecated"
+#: stored options of a `LogisticRegression` that scikit-learn is dropping, and that no run's fit depends on
+_WITHOUT_EFFECT = ("dual", "intercept_scaling", "n_jobs")
+#: the meanings of `penalty`, which scikit-learn 1.9 and earlier have stored
+_PENALTIES: dict[str | None, dict[str, Any]] = {
+    None: {"alpha": 0.0, "C": _UNSET, "l1_ratio": 0.0},
+    "l1": {"l1_ratio": 1.0},
+    "l2": {"l1_ratio": 0.0},
+    "elasticnet": {},
+    _UNSET: {},
+}
 
 
 def has_sklearn_options(cls: Any) -> bool:
@@ -36,8 +45,6 @@ def changed_options(estimator: Any) -> dict[str, Any]:
     """Return the options of an estimator that differ from their defaults."""
     parameters = signature_of(type(estimator)).parameters
     options = estimator.get_params(deep=False)
-    if _is_logistic(type(estimator)) and options.get("penalty", _UNSET) not in ("elasticnet", _UNSET):
-        del options["l1_ratio"]  # it has no effect here, but would have one in another version
     return {name: value for name, value in options.items() if not _is_same(value, parameters[name].default)}
 
 
@@ -58,7 +65,7 @@ def known_options(cls: Any, stored: Mapping[str, Any], labels: Sequence[Any]) ->
     defaults = _defaults_of(cls)
     options = {name: value for name, value in stored.items() if value != _UNSET}
     if _is_logistic(cls):
-        _translate_penalty(options, defaults)
+        _translate_logistic_options(options, defaults)
     known = {}
     for name, value in options.items():
         is_needed = name in _FOR_PREDICTING and value != "auto"
@@ -110,7 +117,7 @@ def build_estimator(cls: Any, options: Mapping[str, Any]) -> Any:
     defaults = _defaults_of(cls)
     options = dict(options)
     if _is_logistic(cls):
-        _translate_penalty(options, defaults)
+        _translate_logistic_options(options, defaults)
     if unknown := sorted(options.keys() - defaults.keys()):
         raise TypeError(
             f"{cls.__name__} has no option {unknown[0]!r} in scikit-learn {sklearn.__version__}; remove the "
@@ -119,26 +126,19 @@ def build_estimator(cls: Any, options: Mapping[str, Any]) -> Any:
     return cls(**options)
 
 
-def _translate_penalty(options: dict[str, Any], defaults: Mapping[str, Any]) -> None:
-    """Rewrite the options of a `LogisticRegression` for the version with these defaults.
+def _translate_logistic_options(options: dict[str, Any], defaults: Mapping[str, Any]) -> None:
+    """Rewrite the stored options of a `LogisticRegression` for the version with these defaults.
 
-    Scikit-learn 1.8 has replaced `penalty` by `l1_ratio`, and 1.10 has replaced `C` by its inverse `alpha`.
+    `C` stays while scikit-learn has it, since the model's user may read it.
     """
-    if "penalty" not in defaults:
-        penalty = options.get("penalty", _UNSET)
-        meanings = {None: {"C": math.inf}, "l1": {"l1_ratio": 1.0}, "l2": {"l1_ratio": 0.0}, "elasticnet": {}}
-        if penalty in meanings:
-            options.update(meanings[options.pop("penalty")])
-    elif defaults["penalty"] == "l2" and options.get("l1_ratio"):
-        options.setdefault("penalty", "elasticnet")
-    if "alpha" in options and "alpha" not in defaults:
-        alpha = options.pop("alpha")
-        options.setdefault("C", 1 / alpha if alpha else math.inf)
+    for name in _WITHOUT_EFFECT:
+        options.pop(name, None)
+    if options.get("penalty", _UNSET) in _PENALTIES:
+        options.update(_PENALTIES[options.pop("penalty", _UNSET)])
+    if options.get("C") == _UNSET:
+        del options["C"]
     if "C" in options and "C" not in defaults:
         options["alpha"] = 1 / options.pop("C")
-    if defaults["solver"] != "auto" and options.get("solver", "auto") == "auto":
-        has_l1 = options.get("l1_ratio") and options.get("penalty", "elasticnet") == "elasticnet"
-        options["solver"] = "saga" if has_l1 else defaults["solver"]
 
 
 def _is_logistic(cls: Any) -> bool:
