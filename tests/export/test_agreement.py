@@ -66,7 +66,7 @@ def readings(random: np.random.Generator, faulty_share: float) -> tuple[pd.DataF
             "mode": random.choice(["eco", "max", "тихо"], ROWS),
             "gear": random.choice(["1", "2", "3"], ROWS),
             "open": random.choice(["true", "false"], ROWS),
-            "built": (np.datetime64("2001-01-01") + random.integers(0, 900, ROWS)).astype(str),
+            "built": (np.datetime64("2001") + random.integers(0, 900, ROWS).astype("m8[D]")).astype(str),
             "spectrum": list(random.normal(size=(ROWS, 3))),
             "state": np.where(temp > 60, "worn", "fine"),
             "grade": np.array(["low", "mid", "high"])[np.digitize(temp, [52, 68])],
