@@ -100,7 +100,7 @@ def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | 
         ids = None if images else _row_names(predictor, Path(source), column)
         for at, (prediction, row) in enumerate(found):
             place = [images[at], 1] if images else [source, at + 1 if ids is None else ids[at]]
-            shares = [f"{each:.6g}" for each in row.ravel()] if proba else []
+            shares = [f"{each:.6g}" for each in row.ravel()] if proba and row is not None else []
             yield [*place, _as_cell(prediction), *shares]
 
 

@@ -239,7 +239,8 @@ class _Writer:
         recipe: Any = reduce(value) if reduce else value.__reduce_ex__(4)
         if isinstance(recipe, str):  # a constant, such as torch.float32
             return self._global(whichmodule(value, recipe), recipe)
-        create, arguments, state, items, entries, state_setter = (*recipe, None, None, None, None)[:6]
+        create, arguments, *optional = recipe
+        state, items, entries, state_setter = (*optional, None, None, None, None)[:4]
         if state_setter is not None or getattr(create, "__name__", "") in ("loads", "_load_from_bytes"):
             raise TypeError(f"a {type(value).__name__} can only be pickled")
         if getattr(create, "__name__", "") == "__newobj__":

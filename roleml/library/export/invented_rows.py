@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 import numpy as np
 
@@ -35,7 +36,8 @@ class InventedRows:
         """Return a row of cells for each step, which `predict` takes as one series in this order."""
         matrix = np.empty((self._count, len(self._columns)), object)
         for at, (column, values) in enumerate(zip(self._columns, self._values, strict=True)):
-            cells = map(_format_date, values) if column.input.kind == "date" else values.tolist()
+            is_date = column.input.kind == "date"
+            cells: Iterable[Any] = map(_format_date, values) if is_date else values.tolist()
             for row, cell in enumerate(cells):
                 matrix[row, at] = column.spellings.get(cell, cell) if column.spellings else cell
         return matrix

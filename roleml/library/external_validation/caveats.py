@@ -40,7 +40,8 @@ def column_caveats(data: Data, client: int | str | None, trees: Problem | None) 
         cells = table.rows[rows, column.at]
         if column.kind != "category":
             is_usable = np.abs(cells) < (np.inf if trees is None else LARGEST)
-            kind = CaveatKind.VALUES_MISSING if is_large_share((~is_usable).sum(), len(rows)) else None
+            unusable = int((~is_usable).sum())
+            kind = CaveatKind.VALUES_MISSING if is_large_share(unusable, len(rows)) else None
         elif trees is None:
             kind = category_caveat_kind(column, cells, positions(column.categories, feature.categories) >= 0)
         else:

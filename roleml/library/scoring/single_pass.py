@@ -45,12 +45,10 @@ class ScoredTest:
         """Test the model on batches, and return its own metrics. Call this once."""
         self._add_own_observers(data)
         observed_test = declared(self.model, "observed_test") if self._observers else None
-        metrics: dict[str, Any]
         with on_device(self.model):
-            if observed_test is None:
-                metrics = self.model.test(data)
-            else:
-                metrics = observed_test(data, self._observe)
+            metrics: dict[str, Any] = (
+                self.model.test(data) if observed_test is None else observed_test(data, self._observe)
+            )
             if self._has_scores and not self._has_observed:
                 for x, y in data:
                     self._observe(ObservedBatch(y, partial(self.model.scores, x)))

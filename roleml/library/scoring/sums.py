@@ -62,7 +62,7 @@ def client_terms(
     positions = np.arange(count)
     units = np.unique(np.where(groups == NO_GROUP, -1 - positions, groups), return_inverse=True)[1]
     terms: dict[str, Array] = {"samples": np.array([count, units.max() + 1], float)}
-    has_many_units = units.max() + 1 >= _LEAST_SINGLE_UNITS
+    has_many_units = int(units.max()) + 1 >= _LEAST_SINGLE_UNITS
     batches = batches_of(positions)
     test = ScoredTest(model, scores, for_intervals=has_many_units)
     metrics = _single_numbers(test.run(batches))

@@ -377,7 +377,7 @@ class Tally:
             right = np.bincount(labels, counts * (labels == answers), size).astype(int)
             totals = samples = np.bincount(labels, counts, size).astype(int)
             predicted = np.bincount(answers, counts, size).astype(int)
-            confusion = np.zeros((size, 0), int)
+            confusion: Array = np.zeros((size, 0), int)
             if "confusion" in self._names:  # for a vocabulary, it would take gigabytes
                 confusion = np.zeros((size, size), int)
                 confusion[labels, answers] = counts
@@ -420,7 +420,7 @@ class Tally:
         ranks: dict[int, dict[int, list[float]]] = defaultdict(lambda: defaultdict(lambda: [0.0, 0.0]))
         for (at, true, rank), count in self._tables["ranks"].items():
             ranks[at][rank][bool(true)] += count
-        areas = {}
+        areas: dict[int, float] = {}
         for at, counts in ranks.items():
             others, own = np.array([counts[rank] for rank in sorted(counts)]).T
             if others.any() and own.any():

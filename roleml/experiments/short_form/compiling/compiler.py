@@ -136,7 +136,7 @@ def _escape_placeholders(roles: Config) -> Config:
             is_of_script = has_scripts and inner[2:3] == ("data",)
             if inner[0].startswith("dataset") or is_of_script:
                 roles = replaced(roles, setting.path, f"$t[$]{setting.value[1:]}")
-    return roles
+    return dict(roles)
 
 
 def _compile_trees_or_statistics(plan: PlanOptions, decisions: Decisions) -> tuple[Config, Description]:

@@ -111,7 +111,7 @@ class MNIST5kDataset(DigitsDataset):
         file = folder / "data" / "mnist_5k.csv.gz"
         with file.open("rb") as packed, gzip.open(packed, "rt") as lines:
             table = np.loadtxt(lines, dtype=np.uint8, delimiter=",")
-        return table[:, :-1] / np.float32(255), table[:, -1].astype(np.int64)
+        return np.divide(table[:, :-1], 255, dtype=np.float32), table[:, -1].astype(np.int64)
 
 
 # Hundreds of clients may run in one process, so common data is created once, and never modified.

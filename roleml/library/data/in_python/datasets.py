@@ -130,8 +130,8 @@ class Datasets:
 
     def _scan_once(self, scanner: Scanner, sizes: tuple[int, ...]) -> list[Scan]:
         """Scan the first `sizes[i]` items of each dataset, unless an earlier scan has kept their labels."""
-        scans: list[Scan]
-        scans, self.is_random = self.findings.get(sizes, ([], False))
+        earlier: tuple[list[Scan], bool] = self.findings.get(sizes, ([], False))
+        scans, self.is_random = earlier
         if scans and all(
             scan.fields[key].labels is not None for scan in scans for key in self.layout.target[:1]
         ):

@@ -51,7 +51,7 @@ class TrainingItems:
 
     @cached_property
     def _hashes(self) -> dict[int, bytes]:
-        return {place: hash_of(self._stored[index]) for index, place in enumerate(self._stored.places)}
+        return {int(place): hash_of(self._stored[index]) for index, place in enumerate(self._stored.places)}
 
     @property
     def has_held_out(self) -> bool:

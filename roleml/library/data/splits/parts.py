@@ -276,7 +276,8 @@ class Parts:
         """
         trains = np.isin(np.arange(len(names)), owner[parts == 0])
         self.held_out = [name for name, has_samples in zip(names, trains, strict=True) if not has_samples]
-        numbers = np.where(trains, np.cumsum(trains) - 1, (np.cumsum(~trains) - 1) % max(trains.sum(), 1))
+        remaining = max(int(trains.sum()), 1)
+        numbers = np.where(trains, np.cumsum(trains) - 1, (np.cumsum(~trains) - 1) % remaining)
         return [name for name, has_samples in zip(names, trains, strict=True) if has_samples], np.append(
             numbers, -1
         )[owner]

@@ -127,14 +127,14 @@ def loss_of_outputs(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> torc
         loss: torch.Tensor = criterion(outputs, labels)
         return loss
     with BroadcastWatch() as watch:
-        loss = criterion(outputs, labels)
+        watched_loss: torch.Tensor = criterion(outputs, labels)
     if watch.has_seen:
         warn_once(
             logger,
             "the loss combines the shapes (n, 1) and (n,) to (n, n), so it may compare each output with "
             "the labels of all samples; write labels.reshape(outputs.shape) in it",
         )
-    return loss
+    return watched_loss
 
 
 def _are_vector_and_column(first: Any, second: Any) -> bool:

@@ -586,7 +586,7 @@ def _row(stacked: Tensors, index: int) -> Tensors:
     return {name: tensor[index] for name, tensor in stacked.items()}
 
 
-def _batch_signature(batch: Batch, first_dimension: int = 0) -> Hashable:
+def _batch_signature(batch: Batch, first_dimension: int = 0) -> tuple[Any, ...]:
     """Return the shapes, types and dtypes of a batch `(x, y)`, as a key to group compatible batches.
 
     With `first_dimension=1`, the number of samples is left out.
