@@ -235,6 +235,12 @@ def test_only_one_module_asks_python_for_a_signature() -> None:
     assert found == [ROOT / "roleml" / "shared" / "signatures.py"]
 
 
+def test_no_module_takes_a_path_that_it_cannot_reach_for_a_missing_one() -> None:
+    """These methods of `Path` hide every error. `shared/paths.py` has functions that do not."""
+    hiding_calls = re.compile(r"(?<!\bentry)\.(exists|is_file|is_dir)\(\)")  # `os.DirEntry` hides none
+    assert [path for path in source_files() if hiding_calls.search(path.read_text(encoding="utf-8"))] == []
+
+
 #: a function, a class, or an attribute of ``self``
 PRIVATE = re.compile(r"(?:def |class |self\.(?=\w+(?:: .*)? = ))(_[A-Za-z]\w*)")
 

@@ -11,6 +11,7 @@ from tempfile import SpooledTemporaryFile
 from typing import IO, TYPE_CHECKING, Any
 
 from roleml.cli.stored_model import add_model_flags, add_run_argument, find_run, load_model, usage_errors
+from roleml.shared.paths import is_dir, is_file
 from roleml.shared.printable import join_values, printable, write_rows
 from roleml.shared.usage import CommandError
 
@@ -89,7 +90,7 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
 def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | None) -> Iterator[list[Any]]:
     for source in sources:
         images = _images(Path(source)) if predictor.preparation and predictor.preparation.of_files else []
-        if column and (images or not Path(source).is_file()):
+        if column and (images or not is_file(Path(source))):
             raise CommandError(f"--id names a column, but {source} is not the file of a table")
         found: Iterator[tuple[Any, Any]]
         if predictor.gives_answers:
@@ -110,7 +111,7 @@ def _row_names(predictor: Predictor, path: Path, column: str | None) -> Sequence
 
     if column:
         return predictor.cells(path, column)
-    rows = numbers_of_good_rows(path, predictor._reading_options()) if path.is_file() else None
+    rows = numbers_of_good_rows(path, predictor._reading_options()) if is_file(path) else None
     return None if rows is None else [row + 1 for row in rows]
 
 
@@ -127,7 +128,7 @@ def _series_lines(
     schema = predictor.preparation.schema
     has_heading = False
     for source, samples in sources:
-        if column and not Path(source).is_file():
+        if column and not is_file(Path(source)):
             raise CommandError(f"--id names a column, but {source} is not the file of a table")
         ids: dict[int, str] = {}
         for answers, scores in predictor.answer_blocks(samples):
@@ -170,7 +171,7 @@ def _images(path: Path) -> list[Path]:
     from roleml.library.data.common.strings import some
     from roleml.library.data.image_files.pixels import is_image  # needs Pillow
 
-    if not path.is_dir():
+    if not is_dir(path):
         return [path] if is_image(path) else []
     files = files_in(path)
     if not (images := list(filter(is_image, files))):

@@ -10,6 +10,7 @@ from roleml.cli.hub import owner
 from roleml.cli.hub.submitted import list_runs
 from roleml.cli.hub.user import add_login, say
 from roleml.hosting.foreground import telling
+from roleml.shared.paths import is_dir
 from roleml.shared.printable import strict_json
 from roleml.shared.shell import quote_path
 from roleml.shared.usage import CommandError
@@ -60,9 +61,9 @@ def run(arguments: argparse.Namespace) -> int:
         return _at_hub(arguments)
     folder = find_folder(arguments.folder)
     devices = owner.records_in(folder)
-    if not (folder.is_dir() or devices or arguments.record):
+    if not (is_dir(folder) or devices or arguments.record):
         raise CommandError(f"{folder} is a file; name a folder or a run")
-    runs = runs_in(folder) if folder.is_dir() else []
+    runs = runs_in(folder) if is_dir(folder) else []
     is_device = len(devices) == 1 and (devices[0].parent == folder or not runs)
     if arguments.record or _owner_flag(arguments) or is_device:
         return _of_record(argparse.Namespace(**{**vars(arguments), "folder": folder}))

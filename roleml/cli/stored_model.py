@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.flags import add_flags, given_flags
 from roleml.shared.extras import missing_extra
+from roleml.shared.paths import is_dir
 from roleml.shared.printable import printable
 from roleml.shared.shell import quote_word
 from roleml.shared.usage import CommandError
@@ -88,7 +89,7 @@ def usage_errors(folder: Path) -> Iterator[None]:
         advice = (
             f"if you trust it, add --{error.option.replace('_', '-')} {printable(quote_word(error.name))}"
         )
-        if error.option == "model" and (newest_model_in(folder) / TRUSTED_CODE).is_dir():
+        if error.option == "model" and is_dir(newest_model_in(folder) / TRUSTED_CODE):
             advice = "if your own site has stored this model, add --trust-code"
         raise CommandError(
             f"the run needs the code {printable(error.name)}, which RoleML does not run without your "

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from roleml.hub.common.variables import SETTING_VARIABLES
+from roleml.shared.paths import exists
 
 MOUNT_TABLE = Path("/proc/self/mounts")
 
@@ -88,7 +89,7 @@ def _mount_points(paths: Iterable[str | Path]) -> list[str]:
 
     The paths need not exist.
     """
-    if not MOUNT_TABLE.exists():  # this machine does not run Linux
+    if not exists(MOUNT_TABLE):  # this machine does not run Linux
         return []
     mounted = set()
     for line in MOUNT_TABLE.read_bytes().splitlines():

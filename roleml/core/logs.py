@@ -18,6 +18,7 @@ from weakref import WeakSet
 
 from roleml.core.context import Context, Relationships, ambient_context
 from roleml.shared.files_in_use import is_in_use
+from roleml.shared.paths import exists
 from roleml.shared.printable import encodable, printable, without_surrogates
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.systemd_journal import with_priority
@@ -190,7 +191,7 @@ class _File(RotatingFileHandler, Sink):
 
         It includes the files of earlier starts.
         """
-        self._is_own = not path.exists()  # otherwise, another start in the same second has made it
+        self._is_own = not exists(path)  # otherwise, another start in the same second has made it
         self._fixed_folder = fixed_folder
         super().__init__(path, encoding="utf-8", maxBytes=limit_bytes // PARTS, backupCount=PARTS - 1)
         self.actor_name = actor_name

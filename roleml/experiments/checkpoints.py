@@ -39,6 +39,7 @@ from roleml.runs.settings import replaced
 from roleml.shared.collections.nested import value_at
 from roleml.shared.files_in_use import delete_file, rename
 from roleml.shared.named import with_current_name
+from roleml.shared.paths import exists
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -237,7 +238,7 @@ class StartingPoint:
         run = None
         if self.saved is not None and self.folder is not None:
             run = self.saved.find_run(self.folder)
-        elif self.resumes and wanted is not None and holds_run(wanted) and not (wanted / RUN).exists():
+        elif self.resumes and wanted is not None and holds_run(wanted) and not exists(wanted / RUN):
             run = Run.read(wanted)  # both are of an earlier version
         if run is None or commands_of(run.settings) != commands_of(current.settings):
             return None

@@ -52,7 +52,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.files_in_use import delete_file
 from roleml.shared.garbage import resume_full_collections
 from roleml.shared.importing import importing_from
-from roleml.shared.paths import relative_path
+from roleml.shared.paths import exists, is_file, relative_path
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import YAMLError, load_yaml, save_yaml
@@ -272,10 +272,10 @@ def _is_saved_by_roleml(config: Any) -> bool:
 def _refuse_other_config(folder: Path, experiment: Experiment) -> None:
     """Raise CommandError if saving the run's `config.yaml` in `folder` would overwrite a user's own file."""
     file = folder / CONFIG
-    if file.is_file() and file.resolve() != experiment.path.resolve():
+    if is_file(file) and file.resolve() != experiment.path.resolve():
         with reading(file):
             if not _is_saved_by_roleml(load_yaml(file)) and not (
-                holds_run(folder) and not (folder / RUN).exists()
+                holds_run(folder) and not exists(folder / RUN)
             ):
                 raise CommandError(f"the run would replace your file {file}; choose another folder for it")
 

@@ -29,6 +29,7 @@ from roleml.runs.run import Run
 from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import as_definition, importing_from
 from roleml.shared.named import UNSAVED
+from roleml.shared.paths import exists, is_dir, is_file
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
 
@@ -77,7 +78,7 @@ def load(
     """
     check_delivered_path(Path(run))
     folder = newest_model_in(find_folder(run))
-    if folder.is_file():  # the model
+    if is_file(folder):  # the model
         folder = folder.parent
     description, model_folder = _find_last_complete_model(folder)
     reconstructs = bool(value_at(description, "schema", "reconstructs"))
@@ -182,7 +183,7 @@ def calibrations_in(folder: Path, client: str | None = None) -> dict[str, Calibr
 
 def _trusted_code_in(folder: Path) -> Path:
     """Return the folder with the modules of a delivered model. Raises CommandError if it has none."""
-    if not (folder / TRUSTED_CODE).is_dir():
+    if not is_dir(folder / TRUSTED_CODE):
         raise CommandError(
             f"{folder} has no code to trust; a site stores it only with the delivered model of a signed run "
             "that it trusts"
@@ -216,7 +217,7 @@ def _find_last_complete_model(folder: Path) -> tuple[dict[str, Any], Path]:
             )
         return description, folder
     backup = folder / earlier.name  # it exists during the continuation, and after a kill
-    description = description_in(backup if (backup / PREDICTOR).exists() else folder)
+    description = description_in(backup if exists(backup / PREDICTOR) else folder)
     text = (
         "the continuation of %s is not complete, but %s; this is the model with which it was complete before"
     )
@@ -235,7 +236,7 @@ def description_in(folder: Path) -> dict[str, Any]:
         CommandError: the file is damaged, or it is missing and cannot be derived.
     """
     file = folder / PREDICTOR
-    if file.exists():
+    if exists(file):
         try:
             description = dict(json.loads(file.read_bytes()))
         except (TypeError, ValueError) as error:
@@ -246,7 +247,7 @@ def description_in(folder: Path) -> dict[str, Any]:
     run = Run.read(folder)
     has_weights = any(folder.glob("model.*"))
     from_config = None
-    if (has_weights or run.state == "complete") and (folder / CONFIG).exists():
+    if (has_weights or run.state == "complete") and exists(folder / CONFIG):
         with reading(folder / CONFIG):  # a run at a hub has its schema there
             from_config = describe_configured_model(load_yaml(folder / CONFIG), read=False)
     if from_config is None and run.state != "complete":
@@ -267,7 +268,7 @@ def description_in(folder: Path) -> dict[str, Any]:
 
 def _usable_run_hint() -> str:
     """Return a suffix for an error message that names the newest run with a model, or says to train one."""
-    runs = [run for run in runs_in() if run.state == "complete" and (run.folder / PREDICTOR).exists()]
+    runs = [run for run in runs_in() if run.state == "complete" and exists(run.folder / PREDICTOR)]
     if runs:
         return f"; the last run with a model is {runs[-1].folder}"
     return "; train a model first"

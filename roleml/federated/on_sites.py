@@ -42,7 +42,7 @@ from roleml.runs.statistics.result import Statistics
 from roleml.shared.collections.nested import value_at
 from roleml.shared.named import as_plain, with_objects
 from roleml.shared.output import fitted
-from roleml.shared.paths import relative_path
+from roleml.shared.paths import exists, is_file, relative_path
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
@@ -63,7 +63,7 @@ class HubCall:
     def submit(self, experiment: Experiment, sign: Any, fleet: Any, purpose: str | None) -> Result:
         """Queue a section `federated` or `statistics` at the hub, and return its result when it has ended."""
         assert experiment.short is not None
-        if self.output is not None and (self.output.is_file() or any(self.output.glob("*"))):
+        if self.output is not None and (is_file(self.output) or any(self.output.glob("*"))):
             raise CommandError(f"{self.output} is not empty; name another folder as 'output'")
         if not isinstance(purpose, str | None):
             raise CommandError("'purpose' is not a string; write what the run is for in a sentence")
@@ -200,7 +200,7 @@ def _error_of(view: RunView, *advice: str) -> Exception:
 
 def _load_model(run: Run, options: Mapping[str, Any]) -> Predictor:
     """Return the model of a downloaded training, built with the user's own code in `options`."""
-    if value_at(run.details, OPTIONS, "script") and not (run.folder / PREDICTOR).exists():
+    if value_at(run.details, OPTIONS, "script") and not exists(run.folder / PREDICTOR):
         weights = Weights()
         load_params(weights, model_file(run.folder))
         return Predictor(weights, None)
@@ -218,7 +218,7 @@ def _next_step_lines(run: Run, has_personal_models: bool) -> Iterator[Line]:
     yield "report", os.path.join(folder, PAGE)
     files = list(run.folder.glob("model.*"))
     yield from (("model", os.path.join(folder, file.name)) for file in files)
-    if (run.folder / PREDICTOR).exists():
+    if exists(run.folder / PREDICTOR):
         description = description_in(run.folder)
         model = ", model" if needs_model(description) else ""
         if has_personal_models or description.get(SITES_STORE_MODELS):

@@ -68,7 +68,7 @@ from roleml.runs.reading.scores import Basis, Scores
 from roleml.runs.result_lines import as_table, cost_lines, format_scores, score_lines
 from roleml.shared.importing import importing_from
 from roleml.shared.named import UNSAVED, Named
-from roleml.shared.paths import relative_path
+from roleml.shared.paths import exists, relative_path
 from roleml.shared.running_passes import WaitingMeter
 from roleml.shared.shell import join_words, quote_word, split_command, with_variable
 from roleml.shared.units import counted, size
@@ -442,11 +442,7 @@ class Overview:
         assert outcome.run is not None
         folder = outcome.run.folder
         data = self.plan.data
-        if (
-            not isinstance(data, SeriesData)
-            or not data.schema.target_shape
-            or not (folder / PREDICTOR).exists()
-        ):
+        if not isinstance(data, SeriesData) or not data.schema.target_shape or not exists(folder / PREDICTOR):
             return
         with importing_from([self.plan.folder]):
             files = SeriesFiles(self.model, data, folder, is_partial=self.partial)
@@ -706,7 +702,7 @@ class Overview:
         `shown_folder` is the folder's path as the user should type it. Return None for a model that only
         continues texts, and for a run without `predictor.json`.
         """
-        if not (folder / PREDICTOR).exists():
+        if not exists(folder / PREDICTOR):
             return None
         description = description_in(folder)
         schema = description.get("schema", {})

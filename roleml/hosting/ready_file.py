@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from roleml.shared.files_in_use import delete_file
+from roleml.shared.paths import exists
 from roleml.shared.system_errors import explain, require_writable
 
 logger = logging.getLogger("roleml.actor")
@@ -60,7 +61,7 @@ def _show(file: Path, *, ready: bool, renew: bool = False) -> None:
     try:
         if not ready:
             delete_file(file)
-        elif renew or not file.exists():
+        elif renew or not exists(file):
             file.touch()
     except OSError as error:
         warn_once(logger, f"the ready file is out of date: {explain(error)}")

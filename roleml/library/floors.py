@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.caveats import CaveatKind
+from roleml.shared.paths import exists
 
 FLOORS = "ROLEML_FLOORS"
 #: The variable with the largest number of workers that one loader may start on this machine.
@@ -154,7 +155,7 @@ def record_effect(kind: CaveatKind) -> None:
 
 def has_effect(kind: CaveatKind) -> bool:
     """Return True if a process of this run has called `record_effect` on this machine."""
-    return bool(os.environ.get(FLOORS)) and state_file(kind.value).exists()
+    return bool(os.environ.get(FLOORS)) and exists(state_file(kind.value))
 
 
 def state_file(name: str) -> Path:

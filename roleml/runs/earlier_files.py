@@ -16,6 +16,7 @@ from typing import Any
 
 from roleml.runs.settings import settings
 from roleml.shared.files_in_use import delete_file, rename
+from roleml.shared.paths import exists, is_file
 from roleml.shared.replacing import replacing
 
 
@@ -28,7 +29,7 @@ class EarlierFiles:
     def keep(self, file: Path) -> None:
         """Back up a file in the hidden folder beside it, if the file exists and has no backup yet."""
         backup = self._backup_path(file)
-        if file.is_file() and not backup.exists():
+        if is_file(file) and not exists(backup):
             backup.parent.mkdir(exist_ok=True)
             try:
                 os.link(file, backup)
@@ -39,7 +40,7 @@ class EarlierFiles:
     def restore(self, file: Path) -> None:
         """Replace a file with its backup, if it has one, and remove the backup."""
         backup = self._backup_path(file)
-        if backup.exists():
+        if exists(backup):
             try:
                 rename(backup, file)
             except OSError:  # a file that is mounted into a container

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from roleml.runs.folder import RUNS, holds_run
 from roleml.runs.run import Run
+from roleml.shared.paths import exists
 from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.runs")
@@ -36,7 +37,7 @@ def find_folder(name: str | os.PathLike[str]) -> Path:
     The first four characters of an id are enough. Raises CommandError unless exactly one run fits.
     """
     for path in (Path(name), RUNS / name):
-        if path.exists():
+        if exists(path):
             return path
     text = str(name)
     runs = runs_in()

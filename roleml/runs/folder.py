@@ -8,6 +8,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from roleml.shared.files_in_use import move
+from roleml.shared.paths import exists, is_file
 from roleml.shared.replacing import replace_text
 
 __all__ = [
@@ -101,7 +102,7 @@ def file_name(text: str) -> str:
 
 def holds_run(folder: Path) -> bool:
     """Return True if a folder contains a run, recorded by this or an earlier version of RoleML."""
-    return any((folder / name).is_file() for name in _MARKER_FILES)
+    return any(is_file(folder / name) for name in _MARKER_FILES)
 
 
 def move_run(folder: Path, suffix: str, span: tuple[float, float], keep: Collection[Path] = ()) -> Path:
@@ -118,7 +119,7 @@ def move_run(folder: Path, suffix: str, span: tuple[float, float], keep: Collect
         name = folder.with_name(f"{folder.name}.{suffix}")
     target = name
     number = 1
-    while target.exists():
+    while exists(target):
         number += 1
         target = Path(f"{name}-{number}")
     target.mkdir(parents=True)

@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.library.conductor.helpers import unescaped
 from roleml.runs.settings import Setting, replaced, settings
+from roleml.shared.paths import exists
 
 #: the name of the checksum in the settings of a run
 DATA_CHECKSUM = "data_checksum"
@@ -53,7 +54,7 @@ def changed_data(config: Any, since: Path) -> list[Path]:
     """
     paths = [path for path in data_paths(config) if os.path.exists(path)]
     files = [file for path in paths for file in _data_files(path)]
-    written_ns = since.stat().st_mtime_ns if since.exists() else 0
+    written_ns = since.stat().st_mtime_ns if exists(since) else 0
     later = [file for file in files if file.stat().st_mtime_ns >= written_ns]
     return later if 0 < len(later) < len(files) else paths
 

@@ -14,6 +14,7 @@ from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places
 from roleml.runs.reading.scores import HIDDEN, is_hidden
 from roleml.runs.run import Run
+from roleml.shared.paths import exists
 from roleml.shared.printable import LONGEST_NAME, LONGEST_TITLE, printable, shortened
 from roleml.shared.usage import CommandError
 
@@ -45,7 +46,7 @@ def _progress_cells(run: Run) -> tuple[str, str, str]:
         recorded = read_run(run.folder)
     except CommandError:
         return "", "the record cannot be read", "unknown"
-    if (run.folder / "statistics.json").exists():
+    if exists(run.folder / "statistics.json"):
         return "", "(a statistics run)", recorded.simulated
     steps = [step for name in recorded.main for step in recorded.curves[name]]
     metric = recorded.ranking_metric()

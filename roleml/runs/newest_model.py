@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 from roleml.shared.folder_access import share_like
+from roleml.shared.paths import exists, is_dir, is_file
 from roleml.shared.replacing import replacing
 from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
@@ -34,10 +35,10 @@ def newest_model_in(folder: Path) -> Path:
         CommandError: the file that names the newest model is damaged, or that model is missing.
     """
     file = folder / NEWEST
-    if not file.is_file():
+    if not is_file(file):
         return folder
     name = file.read_text(encoding="utf-8", errors="replace").strip()
-    if not (MODEL_FOLDER.fullmatch(name) and (folder / name).is_dir()):
+    if not (MODEL_FOLDER.fullmatch(name) and is_dir(folder / name)):
         raise CommandError(f"{file} does not name a model in its folder; name one of the folders beside it")
     return folder / name
 
@@ -54,6 +55,6 @@ def check_delivered_path(path: Path) -> None:
         return
     models = model_name_folders(root)
     is_too_short = path == root or any(model.parent == path for model in models)
-    if models and (is_too_short or not path.exists()):
+    if models and (is_too_short or not exists(path)):
         names = some_of(list(map(str, models)), _MOST_NAMED_MODELS)
         raise CommandError(f"{path} is not a model; name one of the delivered models: {names}")

@@ -10,6 +10,7 @@ from pathlib import Path
 from roleml.library.caveats import Caveat, merge_caveats, read_caveats
 from roleml.runs.folder import NOTES, PREDICTOR
 from roleml.shared.collections.nested import value_at
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_text
 
 FORMAT = 1
@@ -43,7 +44,7 @@ class RunNotes:
             ValueError: the file is damaged, or has a later format.
         """
         file = folder / NOTES
-        if not file.exists():
+        if not exists(file):
             return RunNotes(classes=_classes_of_model(folder))
         try:
             stored = json.loads(file.read_bytes())

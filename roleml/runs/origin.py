@@ -17,6 +17,7 @@ from typing import Any
 import roleml
 from roleml.shared.build import build_id
 from roleml.shared.module_files import files_in
+from roleml.shared.paths import exists
 from roleml.shared.printable import without_passwords
 from roleml.shared.replacing import replacing
 from roleml.shared.shell import join_words
@@ -97,7 +98,7 @@ def describe_code(sources: Sequence[str], modules: Mapping[str, bytes]) -> dict[
 
 def _has_untracked_files(folder: str, paths: Sequence[str]) -> bool:
     """Return True if Git does not track one of these files, in `folder` or elsewhere in its repository."""
-    in_folder = [path for path in paths if Path(folder, path).exists()]
+    in_folder = [path for path in paths if exists(Path(folder, path))]
     if in_folder and _run_git(folder, "ls-files", "--others", "--", *in_folder):
         return True
     patterns = [f":(top,glob)**/{path}" for path in paths if path not in in_folder]
@@ -107,7 +108,7 @@ def _has_untracked_files(folder: str, paths: Sequence[str]) -> bool:
 def save_code(file: Path, modules: Mapping[str, bytes], digest: str) -> None:
     """Add source files, given by relative path, to the zip archive `file`, in a folder named `digest`."""
     with replacing(file) as draft:
-        if file.exists():
+        if exists(file):
             draft.write_bytes(file.read_bytes())
         with zipfile.ZipFile(draft, "a", zipfile.ZIP_DEFLATED) as archive:
             for path, content in modules.items():

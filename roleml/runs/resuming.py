@@ -22,7 +22,7 @@ from roleml.runs.run import Run
 from roleml.runs.settings import Setting
 from roleml.shared.collections.nested import value_at
 from roleml.shared.named import UNSAVED
-from roleml.shared.paths import relative_path
+from roleml.shared.paths import is_dir, relative_path
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
@@ -76,7 +76,7 @@ class Saved:
     def find_run(self, folder: Path) -> Run | None:
         """Return the run that saved the checkpoints in `folder`, or None if it is gone or they are a copy."""
         parent = Path(os.path.normpath(folder / self.parent))
-        if not self.run or not parent.is_dir():
+        if not self.run or not is_dir(parent):
             return None
         for run in runs_in(parent):
             if run.id == self.run and run.details.get("checkpoint") == relative_path(folder, parent):

@@ -31,6 +31,7 @@ from roleml.runs.json_values import plain
 from roleml.runs.lock import is_abandoned, locked
 from roleml.shared.collections.nested import value_at
 from roleml.shared.files_in_use import delete_file
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_text
 from roleml.shared.tracebacks import with_frames
 from roleml.shared.usage import CommandError, reading
@@ -177,7 +178,7 @@ class Run:
         """Read the run in a folder of any version. Raises CommandError if there is none, or it is damaged."""
         if not holds_run(folder):
             raise CommandError(f"there is no run in {folder}; 'roleml runs' lists them")
-        if not (folder / RUN).exists():
+        if not exists(folder / RUN):
             return _infer_run_from_files(folder)
         abandoned = is_abandoned(folder)  # before and after reading, since a run may end or begin meanwhile
         try:
@@ -357,7 +358,7 @@ def set_aside(folder: Path, keep: Collection[Path] = ()) -> Path | None:
         return move_run(folder, "damaged", (0, 0), keep)
     run._clear_leftover_backups(restore=run.state != "complete")
     began = _parse_iso_time(run.began)
-    if run.ended and (folder / RUN).exists():
+    if run.ended and exists(folder / RUN):
         ended = _parse_iso_time(run.ended)
     else:
         ended = math.inf
@@ -384,7 +385,7 @@ def _infer_run_from_files(folder: Path) -> Run:
     run.result = outcome.get("result")
     if "ended" in times:
         run.ended = _to_iso_time(datetime.fromtimestamp(times["ended"]))
-    if (folder / CONFIG).exists():
+    if exists(folder / CONFIG):
         with reading(folder / CONFIG):
             run.settings = plain(load_yaml(folder / CONFIG))
     if isinstance(run.settings, Mapping):
@@ -395,7 +396,7 @@ def _infer_run_from_files(folder: Path) -> Run:
 def _read_json(file: Path) -> dict[str, Any]:
     """Read a JSON object, or return {} if the file is missing. Raises CommandError if it is unreadable."""
     try:
-        if not file.exists():
+        if not exists(file):
             return {}
         return dict(json.loads(file.read_text(encoding="utf-8")))
     except (OSError, TypeError, ValueError) as error:

@@ -23,6 +23,7 @@ from roleml.library.conductor.base import Conductor
 from roleml.library.initiator.client import ClientInitiator
 from roleml.library.initiator.server import ServerInitiator
 from roleml.shared.interfaces import Runnable
+from roleml.shared.paths import exists
 
 logger = logging.getLogger("roleml.actor")
 
@@ -182,7 +183,7 @@ class ProgressWatch:
         roles = self._actor.roles
         unsaved = self._find_unsaved(roles)
         may_save = [name for name in unsaved if isinstance(roles[name], Stateful)]
-        is_restart = self._resumes and self._begun.exists()
+        is_restart = self._resumes and exists(self._begun)
         self._warn([name for name in unsaved if is_restart or name not in may_save])
         if may_save:
             self._folder.mkdir(parents=True, exist_ok=True)

@@ -22,6 +22,7 @@ from roleml.runs.reading.curves import Curves
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
 from roleml.shared.extras import install_command
+from roleml.shared.paths import exists, is_file
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
@@ -132,7 +133,7 @@ class _TrackerFeed:
     def send_new(self) -> None:
         """Send each tracker the entries of the metrics log that it has not received yet."""
         read_before = self._entries_read
-        for entry in self._reader.new() if (self._run.folder / RECORD).exists() else ():
+        for entry in self._reader.new() if exists(self._run.folder / RECORD) else ():
             if entry.source.instance_name in self._averaged_roles:
                 self._means.add(entry)
                 continue
@@ -150,7 +151,7 @@ class _TrackerFeed:
         """Send the metrics averaged over clients, the final state and the model files to each tracker."""
         run = self._run
         files = dict.fromkeys([run.folder / RUN, *models, *sorted(run.folder.glob("model.*"))])
-        written = [file for file in files if file.is_file() and file.stat().st_mtime >= run.time - 1]
+        written = [file for file in files if is_file(file) and file.stat().st_mtime >= run.time - 1]
         for role, step, values in self._means.steps():
             for name in list(self._trackers):
                 self._call_tracker(

@@ -1,6 +1,7 @@
 """Utilities that do not depend on roles or messages.
 
 - `limits.py` defines the limits of input. A test compares it with docs/reference/limits.md.
+- `paths.py` tells a missing file from one that cannot be reached.
 - `replacing.py` writes a file safely: it writes a draft, and renames it.
 - `spool.py` keeps large messages and models on disk.
 - `signatures.py` reads signatures and annotations, also those that Python cannot evaluate.

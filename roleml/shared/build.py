@@ -10,6 +10,7 @@ from functools import cache
 from pathlib import Path
 
 import roleml
+from roleml.shared.paths import exists
 
 _PACKAGE = Path(__file__).parents[1]
 
@@ -60,7 +61,7 @@ def _commit_of_installation(site_packages: Path) -> str:
 
 def _commit_of_checkout(folder: Path) -> str:
     """Return the current commit if the folder is the root of a Git repository, or ''."""
-    if not (folder / ".git").exists():
+    if not exists(folder / ".git"):
         return ""
     import subprocess  # slow to import, and rarely needed
 

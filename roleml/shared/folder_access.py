@@ -11,6 +11,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from roleml.shared.paths import is_dir
 from roleml.shared.posix_rights import (
     ACCESS_LIST,
     DEFAULT_LIST,
@@ -50,7 +51,7 @@ def share_like(folder: Path, path: Path) -> None:
 def create_shared_folder(folder: Path) -> None:
     """Create a folder and its missing parents, each as readable as its own parent. Raises OSError."""
     for each in (*reversed(folder.parents), folder):
-        if not each.is_dir():
+        if not is_dir(each):
             each.mkdir(exist_ok=True)
             share_like(each.parent, each)
 

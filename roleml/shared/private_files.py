@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from roleml.shared.paths import exists, is_dir
 from roleml.shared.posix_rights import (
     group_differs_from_others,
     read_list,
@@ -39,7 +40,7 @@ _ALLOWING_ENTRY = re.compile(r"\([XOZ]?A;(?P<flags>\w*);[^;]*;[^;]*;[^;]*;(?P<ac
 
 def create_private_folder(folder: Path) -> None:
     """Create a private folder, and any missing parents. An existing folder stays as it is. Raises OSError."""
-    is_new = not folder.exists()
+    is_new = not exists(folder)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if is_new and sys.platform == "win32":
         make_private(folder)
@@ -48,13 +49,13 @@ def create_private_folder(folder: Path) -> None:
 def make_private(path: Path) -> None:
     """Take all rights to a file or folder from other users, if its file system can. Raises OSError."""
     if sys.platform == "win32":
-        inheritance = "OICI" if path.is_dir() else ""  # by the files and folders that it gets later
+        inheritance = "OICI" if is_dir(path) else ""  # by the files and folders that it gets later
         entries = [f"(A;{inheritance};FA;;;{account})" for account in (win32.user_sid(), "SY", "BA")]
         with _using_access_list(path):
             win32.write_access_list(str(path), f"D:P{''.join(entries)}")
         warn_if_exposed_on_windows(path)
     else:
-        path.chmod(0o700 if path.is_dir() else 0o600)
+        path.chmod(0o700 if is_dir(path) else 0o600)
 
 
 def copy_access(original: Path, copy: Path) -> None:
@@ -114,12 +115,12 @@ def warn_if_exposed_on_windows(path: Path) -> None:
 def advice_to_make_private(path: Path) -> str:
     """Return the steps with which a user makes a file or folder private."""
     if sys.platform == "win32":
-        rights = "(OI)(CI)F" if path.is_dir() else "F"
-        reset = f'icacls "{path}" /reset' + (" /t" if path.is_dir() else "")
+        rights = "(OI)(CI)F" if is_dir(path) else "F"
+        reset = f'icacls "{path}" /reset' + (" /t" if is_dir(path) else "")
         restrict = f'icacls "{path}" /inheritance:r /grant "*{win32.user_sid()}:{rights}"'
         return f"on a drive with NTFS, run {reset}, and then {restrict}"
     else:
-        return f"chmod {700 if path.is_dir() else 600} {path}"
+        return f"chmod {700 if is_dir(path) else 600} {path}"
 
 
 def access_list_admits_others(access_list: str, user: str) -> bool:

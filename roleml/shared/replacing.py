@@ -11,6 +11,7 @@ from os import urandom  # the real one: a simulation may replace it to seed its 
 from pathlib import Path
 
 from roleml.shared.files_in_use import delete_file, move, rename
+from roleml.shared.paths import exists, is_dir, is_file
 from roleml.shared.private_files import copy_access, make_private
 
 _LONGEST_NAME_BYTES = 200
@@ -49,7 +50,7 @@ def replacing(
         if same_name:
             hidden.mkdir(exist_ok=True)
         draft.write_bytes(b"")
-        if target.exists():
+        if exists(target):
             with suppress(OSError):  # some file systems have no modes
                 shutil.copymode(target, draft)
         yield draft
@@ -90,9 +91,9 @@ def replace_for_readers(file: Path, content: bytes) -> None:
     """
     target = Path(os.path.realpath(file))
     draft = target.parent / _draft_name(file, only_writer=False)
-    is_new = not target.exists()
+    is_new = not exists(target)
     try:
-        if not is_new and not target.is_file():
+        if not is_new and not is_file(target):
             raise OSError(errno.EINVAL, "It is not a regular file")
         draft.touch(0o666 if is_new else 0o600, exist_ok=False)
         draft.write_bytes(content)
@@ -117,7 +118,7 @@ def create_secret(file: Path, content: bytes) -> None:
     try:
         os.link(draft, file)
     except OSError:  # it exists, or the file system has no links
-        if not file.exists():
+        if not exists(file):
             rename(draft, file)
     finally:
         delete_file(draft)
@@ -153,14 +154,14 @@ def _rename(draft: Path, target: Path) -> None:
 
 
 def _move(source: Path, place: Path) -> None:
-    if source.is_dir():
+    if is_dir(source):
         shutil.copytree(source, place, copy_function=shutil.move, dirs_exist_ok=True)
     else:
         move(source, place)
 
 
 def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY if path.is_dir() else os.O_WRONLY)
+    descriptor = os.open(path, os.O_RDONLY if is_dir(path) else os.O_WRONLY)
     try:
         os.fsync(descriptor)
     except OSError as error:

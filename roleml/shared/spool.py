@@ -27,6 +27,7 @@ from typing import IO, NamedTuple
 
 from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
 from roleml.shared.forks import call_in_forks
+from roleml.shared.paths import exists
 
 logger = logging.getLogger("roleml.messaging")
 
@@ -371,7 +372,7 @@ def _create_file() -> tuple[str, IO[bytes]]:
 def _is_in_memory(folder: str) -> bool:
     """Return True if Linux keeps the files of a folder in memory, as it often does for /tmp."""
     mounts = Path("/proc/self/mountinfo")
-    if not mounts.exists():
+    if not exists(mounts):
         return False
     device = Path(folder).stat().st_dev
     number = f"{os.major(device)}:{os.minor(device)}".encode()

@@ -9,6 +9,7 @@ import tempfile
 from pathlib import Path
 
 from roleml.shared.files_in_use import is_in_use_error
+from roleml.shared.paths import is_dir
 from roleml.shared.posix import has_posix
 
 _ADVICE: dict[int | None, str] = {
@@ -73,7 +74,7 @@ def require_writable(folder: Path) -> None:
 def _create_temporary_file(folder: Path) -> None:
     if sys.platform != "win32":
         tempfile.TemporaryFile(dir=folder).close()
-    elif not folder.is_dir():  # Windows would say that it does not exist
+    elif not is_dir(folder):  # Windows would say that it does not exist
         raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR))
     else:  # `tempfile` takes a refusal there for a name that is in use, and tries billions of others
         file = folder / f".probe{os.urandom(4).hex()}"

@@ -25,6 +25,7 @@ from roleml.runs.lock import LOCK
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import shared_pool
 from roleml.shared.forks import is_forked_after_run
+from roleml.shared.paths import exists
 from roleml.simulation.module_generators import find_module_generator
 
 #: With the value 0, this environment variable forbids forking.
@@ -52,7 +53,7 @@ def prepare_for_fork() -> str | None:
     """
     if os.environ.get(FORK_VARIABLE) == "0":
         return f"{FORK_VARIABLE} is 0"
-    if sys.platform != "linux" or not _PROCESS.exists():
+    if sys.platform != "linux" or not exists(_PROCESS):
         return "only Linux can tell whether forking is safe"
     if is_forked_after_run():  # OpenMP would wait forever for the end of its inherited threads
         return "this process is itself a fork"

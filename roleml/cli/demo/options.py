@@ -10,6 +10,7 @@ from roleml.cli.command import at_least, positive, ratio
 from roleml.cli.launch import broker_url, chosen_broker
 from roleml.cli.watching import add_watching
 from roleml.runs.folder import RUNS
+from roleml.shared.paths import exists, is_dir
 from roleml.shared.shares import share_of
 from roleml.shared.usage import CommandError
 
@@ -138,6 +139,6 @@ def from_arguments(arguments: argparse.Namespace) -> DemoOptions:
         raise CommandError(
             "--processes needs a broker that connects processes, such as --broker amqp://user:password@host"
         )
-    if options.output.exists() and not options.output.is_dir():
+    if exists(options.output) and not is_dir(options.output):
         raise CommandError(f"--output {options.output} is a file; name a folder")
     return options

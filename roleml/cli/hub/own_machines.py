@@ -10,6 +10,7 @@ from roleml.hub.at_hub.invitations import OWN_MACHINES_WARNING, SUFFIX
 from roleml.hub.at_hub.study_rules import RULES_FILE
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.signatures import public_key, require_cryptography
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
@@ -28,8 +29,8 @@ _RULES = {
 
 def has_own_machines(folder: Path, *, has_flag: bool) -> bool:
     """Return True for a hub of one's own machines. Raise CommandError if the flag meets an existing hub."""
-    is_marked = (folder / _MARKER).exists()
-    if has_flag and is_marked and (folder / "hub.yaml").exists():
+    is_marked = exists(folder / _MARKER)
+    if has_flag and is_marked and exists(folder / "hub.yaml"):
         raise CommandError(
             f"--own-machines is only for a new folder, and {folder} has such a hub already; repeat the "
             "command without the flag, and new sites get the same settings"

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from roleml.cli.hub.user import print_listing, say
+from roleml.shared.paths import exists, is_file
 from roleml.shared.printable import printable, strict_json
 from roleml.shared.shell import quote_path
 from roleml.shared.units import counted
@@ -44,7 +45,7 @@ def records_in(folder: Path, *, of_hubs: bool = False) -> list[Path]:
     """
     from roleml.runs.folder import HUB_RECORD, SITE_RECORD
 
-    if folder.is_file():
+    if is_file(folder):
         folder = _device_folder(folder)
     names = [SITE_RECORD, HUB_RECORD] if of_hubs else [SITE_RECORD]
     for level in ("", "*/", "*/*/"):
@@ -69,7 +70,7 @@ def _device_folder(file: Path) -> Path:
     if keys.get("folder"):
         return file.parent / Path(str(keys["folder"])).expanduser()
     folder = Path(f"roleml-{with_host(str(keys.get('name') or file.stem))}")
-    return folder if folder.exists() else file.parent / folder
+    return folder if exists(folder) else file.parent / folder
 
 
 def only_record(folder: Path, *, of_hubs: bool = False) -> Path:

@@ -26,6 +26,7 @@ from roleml.messaging.rabbitmq.admin.permissions import Provision, new_password
 from roleml.messaging.rabbitmq.private.broker import PrivateBroker
 from roleml.messaging.rabbitmq.private.endpoint import AUTHORITY, Endpoint
 from roleml.messaging.rabbitmq.url import BrokerURL
+from roleml.shared.paths import exists
 from roleml.shared.usage import CommandError, reading
 
 #: The most users in one import, so that no request of a large study reaches the timeout.
@@ -201,7 +202,7 @@ def find_broker(arguments: argparse.Namespace, vhost: str | None = None) -> Stud
 def default_authority() -> str | None:
     """Return the PEM text of the authority of `roleml broker up --host`, if this user has such a broker."""
     file = default_folder(for_sites=True) / AUTHORITY
-    return file.read_text(encoding="utf-8").strip() if file.exists() else None
+    return file.read_text(encoding="utf-8").strip() if exists(file) else None
 
 
 def _broker_in_folder(folder: Path) -> tuple[Endpoint, str, str | None]:

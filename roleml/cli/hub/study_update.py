@@ -42,6 +42,7 @@ from roleml.messaging.rabbitmq.admin.tls import certificate_ends, key_usage_warn
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.monitoring.problems import certificate_warnings
 from roleml.shared.files_in_use import delete_file
+from roleml.shared.paths import exists
 from roleml.shared.printable import printable
 from roleml.shared.shell import quote_path
 from roleml.shared.units import counted, some_of
@@ -61,7 +62,7 @@ def update_study(arguments: argparse.Namespace) -> None:
     folder: Path = arguments.folder
     file = folder / "hub.yaml"
     is_own = has_own_machines(folder, has_flag=arguments.own_machines)
-    before = read_settings(HubSettings, file if file.exists() else None)
+    before = read_settings(HubSettings, file if exists(file) else None)
     broker_users = read_passwords(folder / DEFAULT_USERS)
     members = changed_membership(arguments, before, {user.rpartition(".")[2] for user in broker_users})
     former = former_members(before, members) if members.removed or arguments.device_file else set()
@@ -100,7 +101,7 @@ def update_study(arguments: argparse.Namespace) -> None:
     moved_keys = [key for key in changed_at_hub if key != "password"] if before.password else []
     concerns_all = moved_keys or not (named or members.removed)
     invited = [name for name in members.names if concerns_all or name in named]
-    without_file = {name for name in invited if not (folder / f"{name}{SUFFIX}").exists()}
+    without_file = {name for name in invited if not exists(folder / f"{name}{SUFFIX}")}
     sites = set(members.devices)
     if rules is None and not before.password:
         rules = mark_folder(folder) if is_own else {}
@@ -346,7 +347,7 @@ def _update_rules(
     elif changes and not arguments.devices:
         print(f"{arguments.device_file} applies to later sites; name the existing ones with --sites")
     updated = merge_rules(rules or {}, changes if is_for_study else {})
-    if updated != rules or not file.exists():
+    if updated != rules or not exists(file):
         store_rules(arguments.folder, updated)
     return updated
 
@@ -385,8 +386,8 @@ def _hub_keys(
     """Return the keys to set in the hub's file, except for its login. The hub is to trust the `new_keys`."""
     keys: dict[str, Any] = {"devices": members.devices, "users": members.users, "admins": members.admins}
     if new_keys:  # the file is read again, since it may just have lost a removed user's key
-        keys["trusts"] = read_settings(HubSettings, file if file.exists() else None).trusts | new_keys
-    if not file.exists():
+        keys["trusts"] = read_settings(HubSettings, file if exists(file) else None).trusts | new_keys
+    if not exists(file):
         keys["folder"] = f"roleml-{HUB}"
     if broker.local.proxy is not None:  # the hub runs on this machine, and each site has its own network
         keys["proxy"] = broker.local.options["proxy"]

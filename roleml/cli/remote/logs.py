@@ -17,6 +17,7 @@ from roleml.cli.surveying import expected_actors, surveyor_of
 from roleml.hosting.foreground import telling
 from roleml.runs.log_times import log_time
 from roleml.shared.interruptions import Interruption
+from roleml.shared.paths import exists, is_dir
 from roleml.shared.printable import printable, strict_json
 from roleml.shared.units import counted
 
@@ -81,7 +82,7 @@ def run(arguments: argparse.Namespace) -> int:
 
     named = Path(arguments.config or "")
     if arguments.config and (
-        named.is_dir() or not (named.exists() or named.suffix.lower() in (".yaml", ".yml"))
+        is_dir(named) or not (exists(named) or named.suffix.lower() in (".yaml", ".yml"))
     ):
         _show_saved(arguments)
         return 0

@@ -20,6 +20,7 @@ from roleml.runs.folder import CODE, LOG, RUNS, holds_run
 from roleml.shared.files_in_use import delete_file
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.limits import LIMITS
+from roleml.shared.paths import is_dir, is_file
 from roleml.shared.posix import require_posix
 from roleml.shared.replacing import replace_text
 from roleml.shared.units import counted
@@ -283,7 +284,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     from roleml.simulation.virtual.caller import require_clock
     from roleml.simulation.worker_processes.starting import require_process_support, require_task_store
 
-    is_run = Path(options.config).is_dir()
+    is_run = is_dir(Path(options.config))
     changes = {"commands": arguments.instructions, "track": arguments.track, "seed": arguments.seed}
     changes["clock"] = arguments.clock
     changes["start_within_s"] = arguments.start_within
@@ -293,7 +294,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
             f"{options.config} has no commands, and nobody can type them; add one, as in -c 'start'"
         )
     given_file = Path(arguments.config)
-    name = given_file.stem if given_file.is_file() and Path(options.config) != given_file else experiment.name
+    name = given_file.stem if is_file(given_file) and Path(options.config) != given_file else experiment.name
     given: dict[str, list[Any]] = {}
     for key, values in arguments.settings:
         given.setdefault(key, []).extend(values)

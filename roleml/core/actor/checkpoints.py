@@ -32,6 +32,7 @@ from roleml.shared.accounting.scopes import current_scope
 from roleml.shared.crc import crc32
 from roleml.shared.errors import RoleMLError
 from roleml.shared.forks import renew_locks, warn_once_among_siblings
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replacing
 from roleml.shared.spool import belongs_on_disk, spool
 from roleml.shared.stop_limit import stop_limit
@@ -115,7 +116,7 @@ class Checkpoints:
                 require_writable(self.path.parent)  # now, and not after the first hour of work
             except OSError as e:
                 raise self._unwritable(e) from e
-        if self.path is not None and self.path.exists():
+        if self.path is not None and exists(self.path):
             self._found = self._read(self.path, resume)
 
     @property
@@ -399,7 +400,7 @@ def _nothing() -> None:
 def read_saved_roles(folder: Path, actor: str) -> Mapping[str, Any]:
     """Return the saved part of each role in an actor's checkpoint, or none if `folder` has no such file."""
     path = folder / f"{actor}{SUFFIX}"
-    return _read_content(path, actor, Codec())["roles"] if path.exists() else {}
+    return _read_content(path, actor, Codec())["roles"] if exists(path) else {}
 
 
 def _read_content(path: Path, actor: str, codec: Codec) -> dict[str, Any]:

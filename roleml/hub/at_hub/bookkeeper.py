@@ -21,6 +21,7 @@ from roleml.hub.common.reasons import display_reason
 from roleml.hub.common.submission import Packed, Submission
 from roleml.hub.site_rules.placement import summing_actors
 from roleml.hub.site_rules.settings import HubSettings
+from roleml.shared.paths import exists
 
 logger = logging.getLogger("roleml.hub")
 
@@ -81,7 +82,7 @@ class Bookkeeper:
         for ticket in schedule.open:
             if ticket.digest not in submissions:
                 schedule.end(ticket, "failed", "the hub has lost its settings", now)
-            elif ticket.hosts and not self._hub.folder_of(ticket.number).exists():
+            elif ticket.hosts and not exists(self._hub.folder_of(ticket.number)):
                 ticket.begin_again()
             # Only the placement needs these actors, which 1.4.0 has not stored.
             if ticket.state == "queued" and ticket.actors and not ticket.summing_actors:

@@ -23,6 +23,7 @@ from roleml.hub.common.messages import HUB, CheckIn, SiteModel
 from roleml.hub.common.submission import Packed, Submission
 from roleml.library.conductor.helpers import match_actors
 from roleml.runs.newest_model import MODEL_FOLDER
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replacing
 
 logger = logging.getLogger("roleml.hub")
@@ -67,7 +68,7 @@ class Deliveries:
                 shutil.rmtree(folder, ignore_errors=True)
             else:
                 self._offered.append(delivery)
-                if not self._submission_file(delivery.offer.number).exists():  # 1.1.0 has not kept it
+                if not exists(self._submission_file(delivery.offer.number)):  # 1.1.0 has not kept it
                     with suppress(OSError):
                         self._keep_submission(delivery.offer.number, (folder / SUBMISSION).read_bytes())
         self._offered.sort(key=lambda each: each.offer.age_order)
@@ -106,7 +107,7 @@ class Deliveries:
             ValueError: the hub lacks the model or the submission, or cannot copy them.
         """
         file = self._submission_file(ticket.number)
-        if not file.exists():
+        if not exists(file):
             raise ValueError(
                 "the hub no longer has its submission, which sites need to judge the model; hubs before "
                 "RoleML 1.2.0 deleted it with each replaced model. Submit the run again"
@@ -118,7 +119,7 @@ class Deliveries:
 
     def _copy_model(self, ticket: Ticket, submission: bytes, results: Path, time: float) -> None:
         folder = self._folder / f"run-{ticket.number}-{ticket.digest}"
-        is_offered = folder.exists()
+        is_offered = exists(folder)
         try:
             self._added[ticket.number] = Delivery.create(folder, ticket, submission, results, time)
         except OSError, ValueError, RecursionError:

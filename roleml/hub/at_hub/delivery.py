@@ -32,6 +32,7 @@ from roleml.hub.common.messages import HUB, CheckIn, from_mapping
 from roleml.hub.common.untrusted_files import open_regular_file
 from roleml.library.conductor.helpers import match_actors
 from roleml.runs.folder import PREDICTOR
+from roleml.shared.paths import exists, is_file
 from roleml.shared.replacing import replace_text, replacing
 from roleml.shared.units import counted
 
@@ -86,9 +87,9 @@ class Delivery:
         Raises:
             OSError, ValueError: the run has no complete model, or it cannot be copied.
         """
-        weights = next((name for name in WEIGHT_FILES if (results / name).is_file()), None)
+        weights = next((name for name in WEIGHT_FILES if is_file(results / name)), None)
         description = None
-        if (results / PREDICTOR).is_file():
+        if is_file(results / PREDICTOR):
             with open_regular_file(results, PREDICTOR) as file:
                 description = json.load(file)
         if weights is None or not isinstance(description, dict):
@@ -122,7 +123,7 @@ class Delivery:
         file = folder / _OFFER
         stored = from_mapping(_StoredOffer, checked_content(json.loads(file.read_bytes()), file))
         delivery = Delivery(folder, stored)
-        if not (folder / _RECEIPTS).exists():
+        if not exists(folder / _RECEIPTS):
             with suppress(OSError, ValueError, TypeError):  # each site repeats its receipt when it checks in
                 earlier = json.loads((folder / _EARLIER_RECEIPTS).read_bytes())
                 for name, receipt in from_mapping(dict[str, Receipt], earlier).items():

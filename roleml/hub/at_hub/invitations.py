@@ -21,6 +21,7 @@ from roleml.hub.site_rules.name_lists import NameLists, without_names
 from roleml.hub.site_rules.rules import IDENTIFIERS, SAFE_RULES
 from roleml.hub.site_rules.settings import DEVICE_FILE
 from roleml.shared.collections.nested import value_at
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_secret
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
@@ -99,10 +100,10 @@ def invite_device(
     if changes.get("environment"):  # further variables must not remove the rule among them
         defaults = {} if is_own_machine else SAFE_RULES
         rule = value_at(
-            load_yaml(file, edit=without_names) if file.exists() else defaults, "environment", IDENTIFIERS
+            load_yaml(file, edit=without_names) if exists(file) else defaults, "environment", IDENTIFIERS
         )
         changes = {**changes, "environment": without_empty({IDENTIFIERS: rule, **changes["environment"]})}
-    if file.exists():
+    if exists(file):
         return update_private_file(file, {**changes, **_key_changes(file, changes, sites), **login})
     verifies_keys = changes.get("verify_keys", True)
     rules = without_empty({**SAFE_RULES, "sites": sites if verifies_keys else None, **changes})
@@ -156,7 +157,7 @@ def update_private_file(
     file's authority, which would refuse that broker.
     """
     lists = NameLists()
-    text = lists.set_aside(read_text(file).encode()).decode() if file.exists() else head
+    text = lists.set_aside(read_text(file).encode()).decode() if exists(file) else head
     for key in values:
         lists.discard(key)
     try:

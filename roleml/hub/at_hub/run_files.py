@@ -7,6 +7,7 @@ from pathlib import Path
 from roleml.hub.at_hub.hub_state import HubState, require
 from roleml.hub.common.messages import CHUNK_BYTES
 from roleml.hub.common.untrusted_files import open_regular_file
+from roleml.shared.paths import is_file
 
 #: The record has one line for all files of a run that a user reads within this time.
 FETCH_S = 600.0
@@ -26,7 +27,7 @@ class RunFiles:
         found = {}
         for file in folder.rglob("*"):
             try:
-                if file.is_file() and not file.is_symlink():
+                if is_file(file) and not file.is_symlink():
                     found[file.relative_to(folder).as_posix()] = file.stat().st_size, file.stat().st_mtime_ns
             except FileNotFoundError:  # a draft that the server has renamed
                 continue

@@ -19,6 +19,7 @@ from roleml.hub.common.submission import Study, Submission
 from roleml.hub.site_rules.placement import summing_actors
 from roleml.hub.site_rules.policy import refusal_reason
 from roleml.library.conductor.fleet import FleetOptions
+from roleml.shared.paths import exists
 from roleml.shared.spool import moved_to_disk
 from roleml.shared.system_errors import explain
 
@@ -115,7 +116,7 @@ def delete_run(hub: HubState, user: str, number: int) -> None:
     schedule = hub.schedule
     folder = hub.folder_of(number)
     require(user in hub.settings().admins, f"{user} is not among the 'admins' of the hub")
-    with hub.as_user(user, None if folder.exists() else number) as visible:
+    with hub.as_user(user, None if exists(folder) else number) as visible:
         unknown = Ticket(number, "", "", "", FleetOptions(), [], state="finished")
         ticket = visible.get(number) or hub.archived_ticket(number) or unknown
         require(
@@ -126,7 +127,7 @@ def delete_run(hub: HubState, user: str, number: int) -> None:
         require(not is_written, f"the server of run {number} is still ending; try again in a moment")
         hub.last_deleted = max(hub.last_deleted, number)
     try:
-        if folder.exists():
+        if exists(folder):
             shutil.rmtree(folder)
         with hub.saving, hub.lock:
             hub.deliveries.withdraw(number)

@@ -19,6 +19,7 @@ from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import OPEN, from_mapping
 from roleml.hub.common.submission import MOST_BYTES, Packed
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replacing
 from roleml.shared.spool import moved_to_disk
 from roleml.shared.usage import CommandError
@@ -65,7 +66,7 @@ class Folder:
 
     def get(self, key: str) -> bytes | None:
         file = self._path / key
-        return file.read_bytes() if file.exists() else None
+        return file.read_bytes() if exists(file) else None
 
     def delete(self, key: str) -> None:
         (self._path / key).unlink(missing_ok=True)

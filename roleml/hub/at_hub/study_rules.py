@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.hub.at_hub.invitations import OF_LOGIN, OF_SIGNING_KEYS, update_private_file
 from roleml.hub.site_rules.settings import read_device_keys
+from roleml.shared.paths import exists
 from roleml.shared.usage import CommandError
 
 RULES_FILE = "roleml-rules.yaml"
@@ -25,7 +26,7 @@ def read_rules_file(file: Path) -> dict[str, Any]:
 def stored_rules(folder: Path) -> dict[str, Any] | None:
     """Return the rules in a hub's folder, or None if it has not kept them."""
     file = folder / RULES_FILE
-    return read_rules_file(file) if file.exists() else None
+    return read_rules_file(file) if exists(file) else None
 
 
 def store_rules(folder: Path, rules: Mapping[str, Any]) -> None:

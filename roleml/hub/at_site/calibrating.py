@@ -26,6 +26,7 @@ from roleml.library.floors import OWNER_WARNING
 from roleml.library.prediction.ended_alarms import ENDED_ALARMS, recently_ended_alarms, write_ended_alarms
 from roleml.runs.folder import CALIBRATION
 from roleml.runs.newest_model import TRUSTED_CODE
+from roleml.shared.paths import exists, is_file
 from roleml.shared.printable import printable
 from roleml.shared.replacing import replace_text
 
@@ -61,12 +62,12 @@ class Calibrating:
         if error is not None:  # its text may describe the data, so the hub does not get it
             text = f"{model_name} cannot measure this site's data: {error}"
             logger.warning("%s", printable(text, indent="  "))
-            if not (draft / CALIBRATION).exists():
+            if not exists(draft / CALIBRATION):
                 raise ValueError("its scales and threshold cannot be measured; the site's log says why")
         texts = {} if error is not None else self.result.result()
         for name, text in texts.items():
             replace_text(draft / name, text)
-        if not (draft / CALIBRATION).exists():
+        if not exists(draft / CALIBRATION):
             text = "%s is a Python object; pass it to federated.load, with a 'reference'"
             logger.info(text, printable(model_name))
         elif self._in_use is not None and ENDED_ALARMS not in texts:
@@ -100,11 +101,11 @@ class Calibrating:
                 if has_worked:
                     _log_owner_warnings(output)
                 else:
-                    if not (folder / CALIBRATION).exists():
+                    if not exists(folder / CALIBRATION):
                         raise ValueError(output)
                     text = f"the alarms of run {run.number} of {run.owner} cannot be compared: {output}"
                     logger.warning("%s", printable(text, indent="  "))
-                written = [name for name in (CALIBRATION, ENDED_ALARMS) if (folder / name).exists()]
+                written = [name for name in (CALIBRATION, ENDED_ALARMS) if exists(folder / name)]
                 texts = {name: read_beginning(folder / name, _MOST_BYTES) for name in written}
             self.result.set_result(texts)
         except Exception as error:  # noqa: BLE001  # the thread ends here, and the receiver reports it
@@ -122,7 +123,7 @@ def _copy_inputs(draft: Path, trusted_code: Mapping[str, bytes] | None, folder: 
     """Fill the folder of the process with copies, so that it cannot change the model that is stored."""
     (folder / "results").mkdir()
     for file in draft.iterdir():
-        if file.is_file() and file.name != ENDED_ALARMS:
+        if is_file(file) and file.name != ENDED_ALARMS:
             shutil.copy(file, folder)
     if trusted_code is not None:
         (folder / TRUSTED_CODE).mkdir()

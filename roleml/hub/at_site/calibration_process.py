@@ -30,6 +30,7 @@ from roleml.runs.folder import CALIBRATION, PREDICTOR
 from roleml.runs.newest_model import TRUSTED_CODE
 from roleml.shared.importing import as_definition, guard_names
 from roleml.shared.named import UNSAVED
+from roleml.shared.paths import exists, is_dir
 from roleml.shared.process_tree import end_descendants_with_this_process
 from roleml.shared.resources import volunteer_for_oom_kill
 
@@ -43,7 +44,7 @@ def calibrate(folder: Path) -> None:
     if settings.rules_of_process:
         check_rules(settings, run, submission.digest)
         impose(floors_for(settings, run), folder / "floors.json")
-    if (folder / TRUSTED_CODE).is_dir():
+    if is_dir(folder / TRUSTED_CODE):
         sys.path.insert(0, str(folder / TRUSTED_CODE))
     else:
         guard_names(Allowed(settings.allow))
@@ -57,11 +58,11 @@ def calibrate(folder: Path) -> None:
     except MissingCodeError:
         return
     reading = next(iter(readings_in(run.own)))
-    if not (folder / CALIBRATION).exists():  # after a rollback, the model keeps its calibration
+    if not exists(folder / CALIBRATION):  # after a rollback, the model keeps its calibration
         # Ended alarms depend on the threshold, and the rule `report_data_problems` sends them to the hub.
         measured = _measure(predictor, reading, leaves_site=settings.report_data_problems)
         write_calibrations(folder, {OWN: measured})
-    if (folder / IN_USE).is_dir():  # if this fails, the site logs why, and still stores the model
+    if is_dir(folder / IN_USE):  # if this fails, the site logs why, and still stores the model
         _compare_alarms(folder, predictor, model, reading)
 
 

@@ -37,6 +37,7 @@ from roleml.runs.newest_model import (
 from roleml.shared.file_names import check_plain_path
 from roleml.shared.files_in_use import delete_file, delete_folder, rename
 from roleml.shared.folder_access import create_shared_folder, share_like
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_text, replacing, sync_folder
 from roleml.shared.system_errors import explain
 from roleml.shared.usage import CommandError
@@ -59,7 +60,7 @@ def delivered_folder(site_folder: Path, owner: str, name: str) -> Path:
 def key_in_use_in(folder: Path) -> str:
     """Return the key of the model in use in a `delivered_folder`, or an empty text."""
     with suppress(OSError, CommandError):
-        if (folder / NEWEST).exists():
+        if exists(folder / NEWEST):
             return newest_model_in(folder).name
     return ""
 
@@ -111,7 +112,7 @@ class DeliveredModels:
         folder = self.folder_of(offer)
         files = {name: each for name, each in offer.files.items() if name != SUBMISSION}
         damaged = [name for name, expected in files.items() if not _matches(folder / name, expected)]
-        if (folder / CALIBRATION).exists() and not _is_json(folder / CALIBRATION):
+        if exists(folder / CALIBRATION) and not _is_json(folder / CALIBRATION):
             damaged.append(CALIBRATION)
         return damaged
 
@@ -132,7 +133,7 @@ class DeliveredModels:
         """Copy the intact files of a stored model into its draft, so that they need no download."""
         folder = self.folder_of(offer)
         for name in {*offer.files, CALIBRATION} - {SUBMISSION, *self.damaged_files(offer)}:
-            if (folder / name).exists():
+            if exists(folder / name):
                 with replacing(self.draft_of(offer, name)) as draft:
                     shutil.copyfile(folder / name, draft)
 
@@ -143,7 +144,7 @@ class DeliveredModels:
     def received_bytes(self, offer: Offer, name: str) -> int:
         """Return the size of a file's draft, which an earlier process may have begun."""
         draft = self.draft_of(offer, name)
-        return draft.stat().st_size if draft.exists() else 0
+        return draft.stat().st_size if exists(draft) else 0
 
     def append(self, offer: Offer, name: str, piece: bytes) -> None:
         draft = self.draft_of(offer, name)
@@ -166,9 +167,9 @@ class DeliveredModels:
         A stored model keeps its folder, and only gets new files, so that its path works all the time.
         """
         folder = self.folder_of(offer)
-        is_replacement = folder.exists()
+        is_replacement = exists(folder)
         code = folder / TRUSTED_CODE if is_replacement else self.draft_of(offer, TRUSTED_CODE)
-        if code.exists():  # an earlier attempt has written it, perhaps under other rules
+        if exists(code):  # an earlier attempt has written it, perhaps under other rules
             delete_folder(code)
         for name, content in trusted_code.items():
             (code / name).parent.mkdir(parents=True, exist_ok=True)
@@ -180,7 +181,7 @@ class DeliveredModels:
         self._correct_future_times(offer)
         if is_replacement:
             for name in (*files, CALIBRATION, ENDED_ALARMS):
-                if (draft_folder / name).exists():
+                if exists(draft_folder / name):
                     with replacing(folder / name) as draft:
                         shutil.copyfile(draft_folder / name, draft)
             _write_origin(folder, replace(offer, files=files))

@@ -36,6 +36,7 @@ from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.runs.folder import CALIBRATION, PREDICTOR
 from roleml.shared.build import version_with_commit
 from roleml.shared.collections.nested import value_at
+from roleml.shared.paths import exists
 from roleml.shared.printable import printable
 from roleml.shared.system_errors import explain
 from roleml.shared.units import size
@@ -156,7 +157,7 @@ class ModelReceiver:
     def _advance(self, incoming: _Incoming, settings: DeviceSettings, *, may_download: bool) -> Receipt:
         """Take the next steps of one offer, as far as they are possible now."""
         offer = incoming.offer
-        has_copy = self._models.folder_of(offer).exists()
+        has_copy = exists(self._models.folder_of(offer))
         if incoming.damaged is None:
             incoming.damaged = self._models.damaged_files(offer) if has_copy else []
         is_new = not self._models.is_stored(offer) or bool(incoming.damaged)
@@ -220,9 +221,9 @@ class ModelReceiver:
         draft = self._models.draft_of(incoming.offer, PREDICTOR).parent
         if incoming.calibrating is None:
             in_use = self._models.predecessor(incoming.offer)
-            if in_use is not None and not (in_use / CALIBRATION).exists():  # it has no alarms to compare
+            if in_use is not None and not exists(in_use / CALIBRATION):  # it has no alarms to compare
                 in_use = None
-            if in_use is None and (draft / CALIBRATION).exists():
+            if in_use is None and exists(draft / CALIBRATION):
                 return True
             incoming.calibrating = Calibrating(self._record.folder, self._login_files, in_use)
             incoming.calibrating.start(draft, incoming.run, settings, trusted_code)

@@ -40,6 +40,7 @@ from roleml.messaging.rabbitmq.errors import may_pass, queues_refused
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.transport import Presence
 from roleml.shared.interruptions import StopSignals
+from roleml.shared.paths import exists
 from roleml.shared.posix import has_posix, require_posix
 from roleml.shared.private_files import create_private_folder, warn_if_exposed_on_windows
 from roleml.shared.process_tree import require_process_table
@@ -70,7 +71,7 @@ class ReloadingSettings[S: Settings]:
     def __init__(self, cls: type[S], file: Path | None, given: dict[str, Any]) -> None:
         self._file = file
         self._read: Callable[[], S] = lambda: require_supported(read_settings(cls, file, **given))
-        self._changed = file.stat().st_mtime_ns if file and file.exists() else 0
+        self._changed = file.stat().st_mtime_ns if file and exists(file) else 0
         self._settings = self._read()
         self._lock = threading.Lock()
         #: the error in the file, and the time at which it was first seen to be missing or without text
@@ -106,7 +107,7 @@ class ReloadingSettings[S: Settings]:
         return "its file of settings is invalid" if self._error else ""
 
     def _reload_if_changed(self, file: Path) -> None:
-        stat = file.stat() if file.exists() else None
+        stat = file.stat() if exists(file) else None
         if stat and stat.st_mtime_ns == self._changed and not self._error:
             self._gone_s = math.inf
         elif stat and stat.st_size:

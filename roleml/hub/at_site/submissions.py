@@ -15,6 +15,7 @@ from roleml.core.role.base import Role
 from roleml.hub.common.messages import HUB_ROLE, LARGEST_PIECE_BYTES, Assignment
 from roleml.hub.common.submission import Packed, Submission
 from roleml.hub.execution.job import SUBMISSION
+from roleml.shared.paths import exists
 from roleml.shared.spool import moved_to_disk
 
 #: A piece should take this long at the rate of the last one. The first takes 8 s at 256 kbit/s.
@@ -56,7 +57,7 @@ class Submissions:
 
     def has_part(self, run: Assignment) -> bool:
         """Tell whether this site has a folder for a run, which may hold checkpoints."""
-        return self._folder is not None and (self._folder / "parts" / run.token).exists()
+        return self._folder is not None and exists(self._folder / "parts" / run.token)
 
     def _read_stored(self, run: Assignment) -> bytes | None:
         """Return the submission that this site had for a run before its restart, if it is intact."""

@@ -27,6 +27,7 @@ from roleml.hub.execution.sandbox.run_sandbox import RunSandbox
 from roleml.hub.site_rules.settings import DeviceSettings, read_sandbox_rule
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.site_rules.trust import with_trusted_digest
+from roleml.shared.paths import exists
 from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
@@ -85,7 +86,7 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
     record.require_trust(run)
     device_folder = record.folder.absolute()
     stored = device_folder / WAITING / run.digest
-    if not (stored / JOB).exists():
+    if not exists(stored / JOB):
         raise CommandError(f"the site has not stored run {id} for a trial; start it with 'roleml join'")
     job = Job.read(stored)
     settings = with_trusted_digest(job.settings, run.owner, run.trusted_digest)

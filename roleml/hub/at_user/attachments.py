@@ -18,6 +18,7 @@ from roleml.library.models.sent_weights import WEIGHTS_NAME, WithSentWeights
 from roleml.shared.collections.nested import value_at
 from roleml.shared.module_files import folder_of, imports_of, installed_at
 from roleml.shared.named import Named, with_objects
+from roleml.shared.paths import is_dir, is_file
 from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
@@ -80,7 +81,7 @@ class Attachments:
                 raise _object_argument_error()
             sent["weights"] = self._add_file(Path(options["file"]))
         name = value_at(model, "constructor_args", "name")
-        if self._sends_pretrained and model["class"] == "pretrained" and name and Path(name).is_dir():
+        if self._sends_pretrained and model["class"] == "pretrained" and name and is_dir(Path(name)):
             folder = self._add_pretrained(Path(name))
             if folder is not None:
                 sent["pretrained"] = folder
@@ -110,7 +111,7 @@ class Attachments:
             return None
         contents = {file.name: file.read_bytes() for file in files}
         template = folder / "chat_template.jinja"
-        if template.is_file():  # sites accept no such file, and a tokenizer's settings can hold its content
+        if is_file(template):  # sites accept no such file, and a tokenizer's settings can hold its content
             tokenizer = json.loads(contents.get("tokenizer_config.json", b"{}"))
             tokenizer["chat_template"] = template.read_text(encoding="utf-8")
             contents["tokenizer_config.json"] = json.dumps(tokenizer).encode()
@@ -179,7 +180,7 @@ def _homes_in_this_program(top: str, folders: Sequence[str]) -> list[str]:
     home = folder_of(sys.modules.get(top))
     if home is not None:
         return [home]
-    return [*folders, *(entry for entry in sys.path if Path(entry, f"{top}.py").is_file())]
+    return [*folders, *(entry for entry in sys.path if is_file(Path(entry, f"{top}.py")))]
 
 
 def _running_scripts() -> set[Path]:

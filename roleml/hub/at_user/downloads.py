@@ -25,6 +25,7 @@ from roleml.runs.report.page import write_page
 from roleml.runs.run import Run, State
 from roleml.shared.files_in_use import delete_file
 from roleml.shared.overlapping import for_each_overlapping
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replacing
 from roleml.shared.usage import CommandError
 
@@ -195,9 +196,9 @@ def fetch(
     run_id = str(json.loads(described).get("id"))
     if folder is None:
         folder = RUNS / f"hub-{number}-{Path(view.name).name}"
-        if (folder / RUN).exists() and Run.read(folder).id != run_id:  # the run of another hub
+        if exists(folder / RUN) and Run.read(folder).id != run_id:  # the run of another hub
             folder = folder.with_name(f"{folder.name}-{Path(run_id).name}")
-    is_same = (folder / RUN).exists() and Run.read(folder).id == run_id
+    is_same = exists(folder / RUN) and Run.read(folder).id == run_id
     if not is_same and any(folder.glob("*")):
         raise CommandError(f"{folder} is not empty; name another folder with --output")
     earlier = RunNotes.read(folder)

@@ -16,6 +16,7 @@ from roleml.runs.place import SITE_CHECKSUMS
 from roleml.runs.run import Run
 from roleml.runs.settings import replaced
 from roleml.runs.settings import settings as values_in
+from roleml.shared.paths import exists, is_file
 
 #: the options that decide which of a site's rows are in its test part
 _DIVIDING = ("test", "validation", "group", "time_column", "by", "reader", "rename", "missing", "sheet")
@@ -26,8 +27,8 @@ _LABELLING = ("target", "task", "classes", "valid")
 
 def earlier_checksums(start: Path, options: Mapping[str, Any]) -> dict[str, str] | None:
     """Return `Study.earlier_checksums` for a run with these options, which begins with the model `start`."""
-    folder = start.parent if start.is_file() else start
-    if options.get("test_only") or options.get("test") == 0 or not (folder / RUN).exists():
+    folder = start.parent if is_file(start) else start
+    if options.get("test_only") or options.get("test") == 0 or not exists(folder / RUN):
         return None
     details = Run.read(folder).details
     earlier = details.get(OPTIONS) or {}

@@ -16,6 +16,7 @@ from typing import Any
 
 from roleml.hub.common.status_text import abbreviate_names
 from roleml.runs.input_files import data_checksum
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_text
 
 SECRET = "checksum-secret"
@@ -26,7 +27,7 @@ CHANGED_SITES = "changed_data"
 def machine_secret(folder: Path) -> str:
     """Return the secret in the folder of a machine. The first call creates it."""
     file = folder / SECRET
-    if not file.exists():
+    if not exists(file):
         replace_text(file, secrets.token_hex(16))
     return file.read_text(encoding="utf-8")
 
@@ -59,7 +60,7 @@ class PartChecksum:
     def __call__(self) -> str | None:
         """Read the data again. Return the checksum of their first change, or else the one they began with."""
         now = site_checksum(self._configs, self._secret) or ""
-        if not self._first.exists():
+        if not exists(self._first):
             replace_text(self._first, now)
         elif not self.has_changed and now != self._first.read_text(encoding="utf-8"):
             replace_text(self._other, now or "missing")
@@ -67,4 +68,4 @@ class PartChecksum:
 
     @property
     def has_changed(self) -> bool:
-        return self._other.exists()
+        return exists(self._other)

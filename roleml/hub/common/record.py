@@ -24,6 +24,7 @@ from roleml.hub.common.site_use import Use
 from roleml.hub.common.status_text import abbreviate_names
 from roleml.shared.file_locks import lock_file
 from roleml.shared.forks import close_in_forks
+from roleml.shared.paths import exists
 from roleml.shared.replacing import sync_folder
 
 #: Events at the start of a hub: some events of a run are missing; and nothing can tell whether any are.
@@ -95,7 +96,7 @@ class Record:
 
     def create(self) -> None:
         """Make the file unless it exists, and return when it is on the disk."""
-        if not self.file.exists():
+        if not exists(self.file):
             self.file.touch()
             sync_folder(self.file.parent)
 

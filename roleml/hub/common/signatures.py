@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from roleml.core.context import check_name
 from roleml.shared.extras import install_command
+from roleml.shared.paths import exists
 from roleml.shared.private_files import create_private_folder
 from roleml.shared.replacing import create_secret
 from roleml.shared.text_files import read_text
@@ -40,13 +41,13 @@ def public_key(folder: Path, user: str) -> str:
         file = folder / f"{check_name('actor', user)}.key"
     except ValueError as error:
         raise CommandError(str(error)) from error
-    clients = read_text(folder / PUBLIC).split() if (folder / PUBLIC).exists() else []
+    clients = read_text(folder / PUBLIC).split() if exists(folder / PUBLIC) else []
     if any(line.startswith(f"{user}:") for line in clients):
         raise CommandError(
             f"{user} is in {folder / PUBLIC}, and so counts as a client of secure sums. For a user, delete "
             "that line in all copies of the file, or choose another name"
         )
-    if not file.exists():
+    if not exists(file):
         create_private_folder(folder)
         create_secret(file, f"{os.urandom(32).hex()}\n".encode())  # RFC 8032, 5.1.5
     return _private_key(file).public_key().public_bytes_raw().hex()

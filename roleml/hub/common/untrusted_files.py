@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from roleml.shared.files_in_use import delete_file, rename
+from roleml.shared.paths import is_file
 from roleml.shared.posix import has_posix
 
 #: Folders below this depth would exceed the limits for paths and for recursion.
@@ -41,7 +42,7 @@ def open_regular_file(folder: Path, name: str | Path) -> BinaryIO:
 def _open_without_links(folder: Path, name: Path) -> BinaryIO:
     """Do the work of `open_regular_file` where a folder cannot be opened."""
     file = folder.resolve() / name
-    if name.anchor or file.resolve(strict=True) != file or not file.is_file():
+    if name.anchor or file.resolve(strict=True) != file or not is_file(file):
         raise OSError(errno.EINVAL, "Not a regular file", str(folder / name))
     return file.open("rb")
 

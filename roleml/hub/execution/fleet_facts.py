@@ -27,6 +27,7 @@ from roleml.library.recorder.writers import open_to_append
 from roleml.shared.accounting.scopes import measuring
 from roleml.shared.collections.nested import mapping_at
 from roleml.shared.overlapping import in_background
+from roleml.shared.paths import exists
 
 logger = logging.getLogger("roleml.hub")
 
@@ -102,7 +103,7 @@ class FleetFacts:
         return [replace(each, sites=()) for each in rare_row_caveats(study, omissions or {ANY_SITE: None})]
 
     def _stored(self) -> Iterator[dict[str, Any]]:
-        if not self._file.exists():
+        if not exists(self._file):
             return
         with self._file.open(encoding="utf-8") as file:
             for line in file:

@@ -19,6 +19,7 @@ from roleml.experiments.unfinished import RunEndedError
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.hub.common.untrusted_files import replace_entry
+from roleml.shared.paths import exists
 from roleml.shared.units import some_of
 
 logger = logging.getLogger("roleml.hub")
@@ -65,7 +66,7 @@ class RunBook:
         self._lacks_site = lacks_site
         self._changed = threading.Condition()
         self._entries = _Entries()
-        if self._file.exists():
+        if exists(self._file):
             self._entries = from_mapping(_Entries, checked_content(json.loads(self._file.read_bytes()), BOOK))
         #: True if an earlier server has admitted an actor
         self.has_begun_before = bool(self._entries.returned)

@@ -22,6 +22,7 @@ from roleml.hub.execution.run_book import RemoteBook, RunBook
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import MessagingError
 from roleml.shared.interfaces import Runnable
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replacing
 from roleml.shared.system_errors import explain
 
@@ -101,7 +102,7 @@ class RunGate:
     def _ask_for_admission(self) -> None:
         process = secrets.token_hex(8)
         marks = {name: self._mark_of(name) for name in self._roles}
-        runs = {name: mark.exists() for name, mark in marks.items()}
+        runs = {name: exists(mark) for name, mark in marks.items()}
         for name in filter(runs.get, runs):
             self._tell_end(name, marks[name].read_text(encoding="utf-8"))
 
@@ -130,7 +131,7 @@ class RunGate:
         """Give the members of a role the latest values of its `run()`, unless a handler has newer ones."""
         for attribute, sender in value_senders(self._roles[name]).items():
             file = self._file_of_value(name, attribute)
-            if file.exists() and not sender.has_value:
+            if exists(file) and not sender.has_value:
                 sender.publish(as_message(Codec(usual=Message).decode(Body.from_frame(file.read_bytes()))))
 
     def _record_end(self, name: str, error: BaseException | None) -> None:
@@ -203,7 +204,7 @@ class RunGate:
 
 def has_begun(folder: Path, actor: str) -> bool:
     """Return True if an earlier process of an actor has waited for its members, and has gone on."""
-    return _mark_of_beginning(folder, actor).exists()
+    return exists(_mark_of_beginning(folder, actor))
 
 
 def _mark_of_beginning(folder: Path, actor: str) -> Path:

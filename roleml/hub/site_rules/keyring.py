@@ -23,6 +23,7 @@ from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT
 from roleml.library.secure import KEYS
 from roleml.shared.files_in_use import delete_file
+from roleml.shared.paths import exists
 from roleml.shared.private_files import warn_if_exposed_on_windows
 from roleml.shared.replacing import replace_text
 from roleml.shared.shell import quote_path
@@ -138,7 +139,7 @@ def trusts_hub(device_folder: Path) -> bool:
 
     Any earlier keys stay in the folder, so that a changed key still needs consent if the rule is removed.
     """
-    return (device_folder / _UNVERIFIED).exists()
+    return exists(device_folder / _UNVERIFIED)
 
 
 def keys_in_use(device_folder: Path) -> KeysInUse | None:
@@ -204,15 +205,15 @@ def _provide_own_key(folder: Path, name: str) -> None:
     from roleml.library.secure.identity import public_key_of, read_public, write_keys, write_public
 
     file = folder / f"{name}.key"
-    accepted = read_public(folder) if (folder / _PUBLIC).exists() else {}
-    if not file.exists():
+    accepted = read_public(folder) if exists(folder / _PUBLIC) else {}
+    if not exists(file):
         write_keys(folder, [name], rotate=[name])
         if name in accepted:
             logger.warning("%s was missing, so this site has a new key, which the others must accept", file)
         else:
             logger.info("created the signing key %s, which stays on this machine", file)
     elif name not in accepted:  # as after a power cut between the two files
-        if (folder / _MET).exists():
+        if exists(folder / _MET):
             logger.warning("%s has lost keys, so the other sites' keys need your consent", folder / _PUBLIC)
         write_public(folder, {**accepted, name: public_key_of(file)})
 
@@ -261,7 +262,7 @@ class Keyring:
             ) from error
         warn_if_exposed_on_windows(folder / f"{name}.key")
         self._accepted = {each: key.hex() for each, key in read_public(folder).items()}
-        met = (folder / _MET).read_text(encoding="utf-8").split() if (folder / _MET).exists() else []
+        met = (folder / _MET).read_text(encoding="utf-8").split() if exists(folder / _MET) else []
         self._met = {*met, *self._accepted}
         self._own = self._accepted[name]
 

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from roleml.shared.paths import exists
+
 
 def submitted_folder(site_folder: Path, run_id: str) -> Path:
     """Return the folder with a copy of a run's configuration, and of its signed code."""
@@ -31,4 +33,4 @@ def scores_file(site_folder: Path, run_id: str) -> Path:
 def has_run_files(site_folder: Path, run_id: str) -> bool:
     """Return True if a site has any file under this id."""
     places = (submitted_folder, results_folder, personal_model_folder, scores_file)
-    return any(place(site_folder, run_id).exists() for place in places)
+    return any(exists(place(site_folder, run_id)) for place in places)

@@ -46,6 +46,7 @@ from roleml.messaging.rabbitmq.proxy import Proxy
 from roleml.runs.settings import settings as values_in
 from roleml.shared import spool
 from roleml.shared.launchers import launcher_command
+from roleml.shared.paths import exists
 from roleml.shared.usage import CommandError, reading
 
 logger = logging.getLogger("roleml.hub")
@@ -320,10 +321,10 @@ def read_settings[S: Settings](cls: type[S], file: Path | None, **given: Any) ->
         values = _validate_and_convert(record, document, problems, file.parent, is_file=True)
     values |= _validate_and_convert(record, given, Problems(), Path())
     for path in filter(None, [*values.get("data", {}).values(), values.get("script")]):
-        if not Path(path).exists():
+        if not exists(Path(path)):
             raise CommandError(f"{path} does not exist")
     for path in values["sandbox"].read if values.get("sandbox") else []:
-        if not Path(path).exists():
+        if not exists(Path(path)):
             raise CommandError(f"{path} does not exist; correct or remove it in 'read' of the rule 'sandbox'")
     settings = cls(**values)
     if isinstance(settings, DeviceSettings) and not settings.verify_keys:

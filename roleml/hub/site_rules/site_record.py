@@ -30,6 +30,7 @@ from roleml.hub.site_rules.run_files import has_run_files, results_folder, submi
 from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.runs.folder import SITE_RECORD
 from roleml.shared.files_in_use import delete_file
+from roleml.shared.paths import exists
 from roleml.shared.shell import quote_path
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import YAMLError, save_yaml
@@ -166,7 +167,7 @@ class SiteRecord(Record):
         warnings = []
         if not self.lines() and any((self.folder / "submitted").glob("*")):
             warnings.append(f"{self.file} lacks this site's earlier runs; restore it from a backup")
-        if not (self.folder / LEDGER).exists() and any(run.epsilon for run in self.runs()):
+        if not exists(self.folder / LEDGER) and any(run.epsilon for run in self.runs()):
             warnings.append(
                 f"{self.folder / LEDGER} is missing, so the privacy budget forgets what earlier runs have "
                 "spent; restore it from a backup"

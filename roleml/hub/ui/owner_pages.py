@@ -30,6 +30,7 @@ from roleml.hub.ui.layout import (
     state_badge,
 )
 from roleml.hub.ui.record_tables import is_model_in_use, run_details, run_figures
+from roleml.shared.paths import is_file
 from roleml.shared.printable import printable
 from roleml.shared.units import size
 
@@ -102,7 +103,7 @@ def code_page(record: SiteRecord, run: SiteRun) -> str:
         )
     page += labelled_list(run_details(record, run))
     folder = record.files_of(run)
-    for file in sorted(filter(Path.is_file, folder.rglob("*"))):
+    for file in sorted(filter(is_file, folder.rglob("*"))):
         name = printable(file.relative_to(folder).as_posix())
         page += f"<h3>{escape(name)}</h3>{code_block(_numbered_source(file))}"
     if run.use is not None and run.needs_trust and run.state == "waiting":

@@ -17,6 +17,7 @@ from roleml.hub.site_rules.run_files import personal_model_folder, scores_file
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
 from roleml.hub.site_rules.tracebacks import first_error_in
 from roleml.runs.config_reader import is_class
+from roleml.shared.paths import exists, is_dir, is_file
 from roleml.shared.printable import printable, shortened
 from roleml.shared.units import size
 
@@ -55,7 +56,7 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
             lines.append(("known code", _earlier_trust(record, run)))
     lines += [("trusted by", run.trusted_by), ("approved by", run.approved_by)]
     lines.append(("reason", shortened(display_reason(run.reason))))
-    if run.began and record.error_log_of(run).exists():
+    if run.began and exists(record.error_log_of(run)):
         lines.append(("first error", shortened(first_error_in(record.error_log_of(run)))))
         lines.append(("tracebacks", str(record.error_log_of(run))))
     # a sandbox keeps both places empty until the run writes them
@@ -82,7 +83,7 @@ def _stored_model(record: SiteRecord, run: SiteRun) -> Path | None:
     if not run.delivered or run.use is None:
         return None
     folder = delivered_folder(record.folder, run.owner, run.use.delivers) / model_key(run.number, run.digest)
-    return folder if folder.is_dir() else None
+    return folder if is_dir(folder) else None
 
 
 def _compare_sites(run: SiteRun, all_runs: Sequence[SiteRun]) -> str:
@@ -142,7 +143,7 @@ def _earlier_trust(record: SiteRecord, run: SiteRun) -> str:
 
     def sources_of(each: SiteRun) -> dict[Path, bytes]:
         folder = record.files_of(each) / "code"
-        return {file.relative_to(folder): file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+        return {file.relative_to(folder): file.read_bytes() for file in folder.rglob("*") if is_file(file)}
 
     own = sources_of(run)
     for other in reversed(record.runs()):

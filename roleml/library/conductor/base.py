@@ -34,6 +34,7 @@ from roleml.shared.added import Added
 from roleml.shared.cli import CommandLineError, RuntimeCLI, in_notebook
 from roleml.shared.collections.nested import value_at
 from roleml.shared.interfaces import Runnable
+from roleml.shared.paths import exists
 from roleml.shared.printable import encodable, printable
 from roleml.shared.signals import signal_own_process
 
@@ -393,7 +394,7 @@ class Conductor(Role, Runnable):
         name = f"run-{time.strftime('%Y-%m-%d-%H-%M-%S')}"
         file = folder / f"{name}.yaml"
         number = 1
-        while file.exists():
+        while exists(file):
             number += 1
             file = folder / f"{name}-{number}.yaml"
         save_yaml(file, spec)

@@ -20,6 +20,7 @@ from roleml.library.data.splits.holdout import group_keys
 from roleml.library.data.tables.table_source import table_behind
 from roleml.library.floors import floors
 from roleml.shared.errors import option_error
+from roleml.shared.paths import is_dir
 
 
 def options_with_arrays(pieces: Sequence[Piece], options: DataOptions, *, is_folder: bool) -> list[str]:
@@ -58,7 +59,7 @@ def without_arrays(options: DataOptions, names: Sequence[str]) -> DataOptions:
 def _hides_order(content: object) -> bool:
     """Return True for a folder, a stream, and a loader whose sampler selects items in its own order."""
     if isinstance(content, Path):
-        return content.is_dir()
+        return is_dir(content)
     sampler = getattr(getattr(content, "batch_sampler", None), "sampler", None)
     return is_stream(content) or hasattr(sampler, "indices")
 

@@ -44,6 +44,7 @@ from roleml.library.models.conversations import is_list_of_messages
 from roleml.library.models.recognition import is_data_module, is_data_module_class
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load_definition
+from roleml.shared.paths import exists, is_dir, is_file
 from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean, nearest
 
@@ -184,7 +185,7 @@ def read_for_prediction(reader: Any, path: str | os.PathLike[str]) -> Any:
 
 def _call_reader(reader: Any, path: Path) -> Any:
     """Return `reader(path)`. Its random numbers, as for `random_split`, are the same on each machine."""
-    if not path.exists():
+    if not exists(path):
         raise FileNotFoundError(f"there is no folder or file {path}")
     refuse_column_rule(path)
     if not callable(reader):
@@ -265,7 +266,7 @@ def _expand_path(piece: Piece, options: DataOptions, warnings: list[str]) -> Ite
     """Expand a piece whose content is a path, or the name of a built-in dataset or of an object."""
     content, client, part = piece
     path = Path(content).expanduser().absolute()
-    if path.exists() and reader_of(path):
+    if exists(path) and reader_of(path):
         yield Piece(path, client, part)
         return
     loaded = _load_as_object(path, os.fspath(content))
@@ -273,7 +274,7 @@ def _expand_path(piece: Piece, options: DataOptions, warnings: list[str]) -> Ite
         refuse_column_rule(path)
         yield from _expand(Piece(loaded, client, part), options, warnings)
         return
-    for each in _expand_folder(path, options, warnings) if path.is_dir() else [Piece(path)]:
+    for each in _expand_folder(path, options, warnings) if is_dir(path) else [Piece(path)]:
         yield Piece(_load_if_image_parquet(each.content), client or each.client, part or each.part)
 
 
@@ -296,7 +297,7 @@ def _client_names(sources: Sequence[Any]) -> list[str]:
     """
     if _are_existing_paths(sources):
         paths = [Path(os.path.abspath(path)) for path in sources]
-        stems = [path.name if path.is_dir() else Path(path.name.removesuffix(".gz")).stem for path in paths]
+        stems = [path.name if is_dir(path) else Path(path.name.removesuffix(".gz")).stem for path in paths]
         folders = [path.parent.name for path in paths]
         for names in (stems, folders, list(map("/".join, zip(folders, stems, strict=True)))):
             if len(set(names)) == len(names) and all(names):
@@ -390,7 +391,7 @@ def _missing_data_hint(path: Path, name: str) -> str:
     `name` is the text that the user wrote, and `path` its absolute form. A single word may mean a
     well-known dataset.
     """
-    if path.parent.is_dir():
+    if is_dir(path.parent):
         siblings = os.listdir(path.parent)
     else:
         siblings = []
@@ -411,7 +412,7 @@ def _load_as_object(path: Path, name: str) -> Any:
     `name` is the text that the user wrote, and `path` its absolute form. Return None for other files and
     folders, which the table and image readers handle. Raise FileNotFoundError if nothing has that name.
     """
-    if not path.exists():
+    if not exists(path):
         if name in _BUILT_IN:
             from roleml.library.data.builtin.digits import DigitsDataset, MNIST5kDataset
 
@@ -430,9 +431,7 @@ def _load_as_object(path: Path, name: str) -> Any:
             raise missing from error
     if suffix_of(path) == ".npz":
         return read_npz(path)
-    if (path / "dataset_dict.json").exists() or (
-        (path / "state.json").exists() and any(path.glob("*.arrow"))
-    ):
+    if exists(path / "dataset_dict.json") or (exists(path / "state.json") and any(path.glob("*.arrow"))):
         return extra("datasets", "datasets", path).load_from_disk(str(path))
     return read_parts(path) or None
 
@@ -442,7 +441,7 @@ def _load_if_image_parquet(path: Path) -> Any:
 
     Return any other path unchanged.
     """
-    if suffix_of(path) != ".parquet" or not path.is_file() or not has_images(path):
+    if suffix_of(path) != ".parquet" or not is_file(path) or not has_images(path):
         return path
     refuse_column_rule(path)
     return extra("datasets", "datasets", path).Dataset.from_parquet(str(path))

@@ -36,6 +36,7 @@ from roleml.library.data.tables.formats import as_cell, columns_of, is_frame
 from roleml.library.data.tables.reader import read_tables
 from roleml.library.floors import floors
 from roleml.shared.errors import option_error
+from roleml.shared.paths import is_dir
 
 _TWO_TABLES = "for (train, test), write {'train': train, 'test': test}, and for two clients a list"
 
@@ -216,7 +217,7 @@ def _reader_name(content: Any, options: DataOptions) -> str:
     if is_itemised(content, options):
         return "arrays"
     if isinstance(content, Path):
-        return "image folders" if content.is_dir() else "tables"
+        return "image folders" if is_dir(content) else "tables"
     is_list_of_rows = isinstance(content, list) and content and isinstance(content[0], Mapping)
     if is_list_of_rows or (is_frame(content) and not image_column(content)):
         return "tables"

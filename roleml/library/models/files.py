@@ -15,6 +15,7 @@ from roleml.library.models.frozen import first_frozen_values
 from roleml.library.models.parameters import params_to_read
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
+from roleml.shared.paths import is_file
 
 
 def model_file(place: str | os.PathLike[str]) -> Path:
@@ -23,7 +24,7 @@ def model_file(place: str | os.PathLike[str]) -> Path:
     Raises FileNotFoundError if there is no such file.
     """
     for file in (Path(place), Path(place, "model.safetensors"), Path(place, "model.npz")):
-        if file.is_file():
+        if is_file(file):
             return file
     raise FileNotFoundError(f"there is no saved model in {place}; name the folder of a run")
 

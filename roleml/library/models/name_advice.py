@@ -7,6 +7,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from roleml.shared.extras import install_command
+from roleml.shared.paths import is_file
 from roleml.shared.suggestions import nearest
 
 _BUILT_IN = ("mlp", "lenet5", "trees")
@@ -60,7 +61,7 @@ def _find_definition(folder: Path, name: str) -> str | None:
     """
     definition = re.compile(rf"^(?:class|def) ({re.escape(name)})\b", re.MULTILINE | re.IGNORECASE)
     for file in sorted(folder.glob("*.py")):
-        if not file.is_file():
+        if not is_file(file):
             continue
         match = definition.search(file.read_text(encoding="utf-8", errors="replace"))
         if match:

@@ -16,6 +16,7 @@ from typing import Any
 
 from roleml.messaging.codec import Body, Codec
 from roleml.shared.importing import as_definition
+from roleml.shared.paths import is_dir
 
 #: the environment variable with the folder of the weights, which a script's process inherits
 WEIGHTS_FOLDER = "ROLEML_SENT_WEIGHTS"
@@ -37,7 +38,7 @@ def provide_weights(weights: Mapping[str, bytes], folder: Path) -> None:
 def sent_pretrained_folder() -> Path | None:
     """Return the folder of the pretrained model that came with this process's run, if there is just one."""
     root = os.environ.get(WEIGHTS_FOLDER)
-    folders = [each for each in Path(root).iterdir() if each.is_dir()] if root else []
+    folders = [each for each in Path(root).iterdir() if is_dir(each)] if root else []
     return folders[0] if len(folders) == 1 else None
 
 

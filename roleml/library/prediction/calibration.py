@@ -23,6 +23,7 @@ from roleml.library.data.series_data import SeriesData
 from roleml.library.data.tables.group_columns import group_name
 from roleml.library.models.arrays import as_array
 from roleml.library.models.turns import on_device
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_text
 
 #: the file beside a model; `runs/folder.py` lists it too
@@ -190,7 +191,7 @@ def _restore(stored: Mapping[str, Any]) -> Calibration:
 def read_calibrations(folder: Path) -> dict[str, Calibration]:
     """Return the calibrations beside a model, or `{}` without any. Raise ValueError for a damaged file."""
     file = folder / CALIBRATION
-    if not file.exists():
+    if not exists(file):
         return {}
     try:
         stored = json.loads(file.read_bytes())

@@ -11,6 +11,7 @@ import numpy as np
 
 from roleml.library.data.common.folder_layout import in_natural_order
 from roleml.library.data.common.strings import some
+from roleml.shared.paths import exists
 from roleml.shared.suggestions import did_you_mean
 
 OWN_MODELS = "own-models.npz"
@@ -21,7 +22,7 @@ WHERE_SITES_KEEP_MODELS = "each site keeps its personal model in its own folder,
 
 def clients_file(folder: Path) -> Path | None:
     """Return the file with the clients' own weights, or None if the run has none."""
-    return next((folder / name for name in (PERSONAL_MODELS, OWN_MODELS) if (folder / name).exists()), None)
+    return next((folder / name for name in (PERSONAL_MODELS, OWN_MODELS) if exists(folder / name)), None)
 
 
 def stored_clients(folder: Path, names: Mapping[str, str]) -> dict[str, str]:

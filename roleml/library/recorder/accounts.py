@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from roleml.library.recorder.writers import open_to_append
 from roleml.shared.accounting.call_log import MOST_SAMPLES
 from roleml.shared.accounting.notes import LEARNING, PHASES, Steps, parse_amount, parse_name, parse_steps
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_text
 
 #: the file with the complete totals of each process of each actor
@@ -75,7 +76,7 @@ class Period(NamedTuple):
 def read_totals(folder: Path) -> dict[str, Any]:
     """Return the content of a run's `TOTALS`, which is empty for earlier releases. Raises ValueError."""
     file = folder / TOTALS
-    if not file.exists():
+    if not exists(file):
         return {"format": FORMAT, "samples": 0, "processes": {}}
     try:
         totals = json.loads(file.read_bytes())

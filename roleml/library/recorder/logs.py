@@ -18,6 +18,7 @@ from roleml.core.role.elements import Element
 from roleml.core.role.types import Args, Payloads
 from roleml.library.recorder.entries import checked_time
 from roleml.library.recorder.writers import open_to_append
+from roleml.shared.paths import exists
 
 LOGS = "logs.jsonl"
 #: An actor's event channel with its log, which its native role emits.
@@ -109,7 +110,7 @@ class LogReader:
 
     def new(self, last_bytes: int = LAST_BYTES) -> list[LogLine]:
         """Return the last of the lines that were written since the last call: see `read_logs`."""
-        if not self._path.exists():
+        if not exists(self._path):
             return []
         with self._path.open("rb") as file:
             if file.seek(max(self._position, file.seek(0, os.SEEK_END) - last_bytes)) > self._position:

@@ -22,6 +22,7 @@ from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogFile, LogLine
 from roleml.library.recorder.progress import OnProgress, Tracker
 from roleml.library.recorder.writers import DEFAULT_FORMATS, Writers
+from roleml.shared.paths import exists, is_file
 from roleml.shared.replacing import replace_text
 from roleml.shared.stop_limit import stop_limit
 from roleml.shared.system_errors import explain, is_disk_full, require_writable
@@ -41,12 +42,12 @@ SURVEY_S, SURVEY_EACH_S = 1.0, 0.1
 
 def gaps_of(folder: Path) -> list[str]:
     """Return a sentence for each part that is known to be missing in the record of a folder."""
-    return (folder / GAPS).read_text(encoding="utf-8").splitlines() if (folder / GAPS).exists() else []
+    return (folder / GAPS).read_text(encoding="utf-8").splitlines() if exists(folder / GAPS) else []
 
 
 def reports_in(folder: Path) -> dict[str, Any]:
     """Return the last report of each actor in the record of a folder."""
-    if not (folder / ACTORS).is_file():
+    if not is_file(folder / ACTORS):
         return {}
     return dict(json.loads((folder / ACTORS).read_text(encoding="utf-8")).get("actors", {}))
 

@@ -18,6 +18,7 @@ from roleml.core.role.types import Stateful
 from roleml.library.models.arrays import as_array, is_numeric, leaves
 from roleml.library.models.files import load_params
 from roleml.library.models.parameters import params_to_read, views_of
+from roleml.shared.paths import is_file
 
 logger = logging.getLogger("roleml.actor")
 
@@ -156,7 +157,7 @@ class StoredWeights:
     def _saved_model(self) -> Path | None:
         """Return the file of weights that the role has written when it last ended, if there is one."""
         file = self._element.destination
-        if file is not None and file.suffix in (".npz", ".safetensors") and file.is_file():
+        if file is not None and file.suffix in (".npz", ".safetensors") and is_file(file):
             return file
         return None
 

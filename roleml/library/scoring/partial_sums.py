@@ -10,6 +10,7 @@ from roleml.library.caveats import CaveatKind
 from roleml.library.floors import floors, record_effect, state_file
 from roleml.library.scoring.tally import OF_NUMBERS, SCORES, hide_scores_by_class
 from roleml.shared.intervals import FLAGGED, NOMINAL
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_text
 
 
@@ -28,9 +29,9 @@ def guarded_scores(
     # without a part for validation, the rounds are measured on the test part
     file = state_file("validating-sites.json" if part == "validation" else "testing-sites.json")
     names = sorted(map(str, clients))
-    if not file.exists() and (is_complete or part == "test"):
+    if not exists(file) and (is_complete or part == "test"):
         replace_text(file, json.dumps(names))
-    if file.exists() and json.loads(file.read_bytes()) == names:
+    if exists(file) and json.loads(file.read_bytes()) == names:
         return scores
     record_effect(CaveatKind.PARTIAL_SUMS_HIDDEN)
     return hide_scores_by_class({name: value for name, value in scores.items() if name not in shares})

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from roleml.library.secure.messages import KEY_BYTES, ForgeryError
 from roleml.shared.files_in_use import delete_file
+from roleml.shared.paths import exists
 from roleml.shared.private_files import create_private_folder
 from roleml.shared.replacing import replace_secret, replace_text
 from roleml.shared.text_files import read_text
@@ -93,7 +94,7 @@ def write_keys(
         OSError, ValueError: the folder cannot be written, or `public.txt` is damaged.
     """
     create_private_folder(folder)
-    trusted = read_public(folder) if (folder / PUBLIC).exists() else {}
+    trusted = read_public(folder) if exists(folder / PUBLIC) else {}
     new = [actor for actor in actors if actor not in trusted or actor in rotate]
     for actor in (*remove, *new):
         trusted.pop(actor, None)

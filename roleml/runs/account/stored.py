@@ -12,6 +12,7 @@ from typing import Any
 
 from roleml.library.recorder.accounts import PERIODS, TOTALS, Period, read_totals
 from roleml.shared.accounting.notes import OFFLINE, QUEUED, UNANSWERED, WAITING, Step
+from roleml.shared.paths import exists
 
 
 def actor_of(address: str) -> str:
@@ -174,7 +175,7 @@ def _with_outages(period: Period, outages: Mapping[str, Sequence[tuple[float, fl
 
 def _read_periods(file: Path) -> Iterator[Period]:
     """Yield the periods in a file, without a last line that is still being written."""
-    if not file.exists():
+    if not exists(file):
         return
     with file.open(encoding="utf-8") as lines:
         for number, line in enumerate(lines, 1):

@@ -50,6 +50,7 @@ from roleml.runs.run import Run
 from roleml.runs.settings import settings as values_in
 from roleml.runs.user_code import module_names
 from roleml.shared.intervals import ENDS, SHARES, Interval, over_seeds
+from roleml.shared.paths import exists
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import SECOND, TimeUnit, some_of, unit_for
 from roleml.shared.usage import CommandError, reading
@@ -605,10 +606,10 @@ def comparable_configs(configs: Mapping[Path, Any]) -> dict[Path, Any]:
 
     Earlier versions saved no defaults. If one run is that old, each run's `config.yaml` is used instead.
     """
-    without_defaults = any(not (folder / RUN).exists() for folder in configs)
+    without_defaults = any(not exists(folder / RUN) for folder in configs)
     to_compare = dict(configs)
     for folder in configs:
-        if without_defaults and (folder / CONFIG).exists():
+        if without_defaults and exists(folder / CONFIG):
             with reading(folder / CONFIG):
                 to_compare[folder] = load_yaml(folder / CONFIG)
     return {folder: without_seeds(relevant_settings(config), folder) for folder, config in to_compare.items()}

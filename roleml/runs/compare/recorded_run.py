@@ -25,6 +25,7 @@ from roleml.runs.reading.reader import Reader
 from roleml.runs.reading.scores import is_series_entry
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
+from roleml.shared.paths import is_dir
 from roleml.shared.printable import LONGEST_NAME
 from roleml.shared.usage import CommandError
 
@@ -144,7 +145,7 @@ def find_runs(paths: Iterable[Path]) -> list[Path]:
     """
     folders: dict[Path, Path] = {}
     for path in map(find_folder, paths):
-        if not path.is_dir():
+        if not is_dir(path):
             continue
         for name in in_order(str(run.folder) for run in runs_in(path)):
             folders.setdefault(Path(name).resolve(), Path(name))

@@ -33,6 +33,7 @@ from roleml.runs.reading.result import RunResult
 from roleml.runs.run import Run as RunMetadata
 from roleml.runs.run import may_have_old_losses
 from roleml.runs.statistics.result import Statistics
+from roleml.shared.paths import exists
 from roleml.shared.units import duration
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
@@ -223,7 +224,7 @@ class Reader:
             record = self._folder / RECORD
             description = self._read_metadata()  # first: the files of a run that has ended are complete
             run_id = description and description.id
-            if record.exists():
+            if exists(record):
                 record_bytes = record.stat().st_size
             else:
                 record_bytes = 0
@@ -241,7 +242,7 @@ class Reader:
             if account_error:
                 gaps.append(f"the calls of the actors are missing: {account_error}")
             outcome = json.loads(_read_if_exists(folder / OUTCOME) or "{}")
-            logged = record.exists() or not (actors_file or description)  # the first entry creates the file
+            logged = exists(record) or not (actors_file or description)  # the first entry creates the file
             entries: Iterable[Entry] = self._record.new() if logged else ()
             if description is not None and may_have_old_losses(description):
                 unit = LossUnit(description)
@@ -303,7 +304,7 @@ class Reader:
         Without these files, a running run cannot be told from a dead one, which only a comparison
         may ignore. Damaged files raise ValueError.
         """
-        if not self._for_comparison and not any((self._folder / name).exists() for name in (RUN, OUTCOME)):
+        if not self._for_comparison and not any(exists(self._folder / name) for name in (RUN, OUTCOME)):
             return None
         try:
             return RunMetadata.read(self._folder)
@@ -346,7 +347,7 @@ class Reader:
 
 def _stamp_of(file: Path) -> object:
     """Return a value that changes with a file, or None if it does not exist."""
-    if not file.exists():
+    if not exists(file):
         return None
     status = file.stat()
     return status.st_ino, status.st_mtime_ns, status.st_size
@@ -354,6 +355,6 @@ def _stamp_of(file: Path) -> object:
 
 def _read_if_exists(file: Path) -> str | None:
     """Return the text of a file, or None if it does not exist."""
-    if not file.exists():
+    if not exists(file):
         return None
     return file.read_text(encoding="utf-8")

@@ -12,6 +12,7 @@ from typing import Any
 from roleml.runs.folder import OUTCOME
 from roleml.runs.statistics.page import page
 from roleml.runs.statistics.text import cells, findings, labels, notes, shown
+from roleml.shared.paths import exists
 from roleml.shared.printable import printable, write_rows
 from roleml.shared.replacing import replace_text, replacing
 
@@ -43,7 +44,7 @@ class Statistics:
 
         They are read from the run's outcome, since `run.json` leaves large results out.
         """
-        if not (folder / OUTCOME).exists():
+        if not exists(folder / OUTCOME):
             return None
         return Statistics.of(json.loads((folder / OUTCOME).read_bytes()).get("result"), folder)
 

@@ -17,6 +17,7 @@ from roleml.core.role.types import Stateful
 from roleml.library.trainers.planner import FixedTrainingPlanner
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import EncodeError
+from roleml.shared.paths import exists
 from roleml.simulation.groups.roster import ClientRecord
 
 #: The limit for a state without checkpoints. The state of a generator that shuffles has about 3,000 bytes.
@@ -91,7 +92,7 @@ class StateExporter:
         if self.folder is None:
             return None
         path = checkpoint_of(self.folder, name)
-        if not path.exists():
+        if not exists(path):
             return None
         status = path.stat()
         version = _FileVersion(status.st_size, status.st_ino, status.st_mtime_ns)

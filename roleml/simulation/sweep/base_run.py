@@ -12,6 +12,7 @@ from roleml.runs.json_values import plain
 from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run
 from roleml.shared.named import UNSAVED
+from roleml.shared.paths import exists
 from roleml.shared.usage import CommandError
 from roleml.simulation.command_line import read_experiment
 
@@ -27,7 +28,7 @@ def experiment_of_run(path: str, **changes: Any) -> Experiment:
         raise CommandError(f"{folder} is a folder without a run; name a configuration file, or one run")
     run = Run.read(folder)
     options = run.details.get(OPTIONS) or {}
-    if not (folder / CONFIG).exists() or UNSAVED in str(options):
+    if not exists(folder / CONFIG) or UNSAVED in str(options):
         raise CommandError(
             f"the run in {folder} had Python objects, which it has not saved; write its options in a YAML "
             "file, with the dotted names of your classes, and sweep that file"

@@ -11,6 +11,7 @@ from typing import Annotated, Any
 from roleml.core.builders.errors import ConfigError, Problems
 from roleml.core.builders.value_types import Anything, Field, Integer, MappingOf, Record, Text, without_empty
 from roleml.runs.finding import find_folder
+from roleml.shared.paths import is_dir
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 
@@ -60,7 +61,7 @@ def read_sweep(path: Path) -> SweepOptions:
     Raises:
         CommandError: the file cannot be read, or has errors.
     """
-    if path.is_dir():
+    if is_dir(path):
         return SweepOptions(str(path))
     with reading(path):
         content, marks = load_yaml_with_marks(path)

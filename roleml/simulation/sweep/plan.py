@@ -38,6 +38,7 @@ from roleml.runs.options import IN_SWEEP, OPTIONS
 from roleml.runs.run import Run, has_first_guesses, set_aside
 from roleml.runs.settings import SettingError, replaced, settings
 from roleml.shared.limits import check_limit
+from roleml.shared.paths import exists
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation.sweep.search import random_combinations
@@ -94,14 +95,14 @@ class PlannedRun:
         known: dict[str, Any] = {IN_SWEEP: self.position}
         if self.options is not None:
             known[OPTIONS] = self.options
-        if (self.folder / RUN).exists() and any(run.details.get(name) != known[name] for name in known):
+        if exists(self.folder / RUN) and any(run.details.get(name) != known[name] for name in known):
             run.details.update(known)
             run.save()
 
     @property
     def done(self) -> bool:
         """True if the folder has a complete run."""
-        return (self.folder / OUTCOME).exists() and Run.read(self.folder).state == "complete"
+        return exists(self.folder / OUTCOME) and Run.read(self.folder).state == "complete"
 
     @property
     def failures(self) -> list[str] | None:
@@ -155,7 +156,7 @@ def with_guesses_of_earlier_runs(experiment: Experiment, folder: Path) -> Experi
     """
     for outcome in sorted(folder.glob(f"*seed=*/{OUTCOME}")):
         own = outcome.parent
-        is_in_sweep = (own / RUN).exists() and not _REPLACED.search(own.name)
+        is_in_sweep = exists(own / RUN) and not _REPLACED.search(own.name)
         if is_in_sweep and has_first_guesses(Run.read(own).settings):
             return experiment.with_decisions(FIRST_SWEEP)
     return experiment
@@ -267,7 +268,7 @@ def planned(
     runs = []
     # earlier versions had other names for some folders
     undescribed = [each.parent for each in sorted(folder.glob(f"*seed=*/{OUTCOME}"))]
-    undescribed = [each for each in undescribed if (each / CONFIG).exists() and not (each / RUN).exists()]
+    undescribed = [each for each in undescribed if exists(each / CONFIG) and not exists(each / RUN)]
     for number in range(seeds):
         for position, (chosen, first) in enumerate(experiments):
             changed = first.reseeded(number).portable()
@@ -290,8 +291,8 @@ def _changed_settings(
     with reading(folder / CONFIG):
         before = relevant_settings(load_yaml(folder / CONFIG))
         now = relevant_settings(config)
-    before = with_moved_paths(before, now, [folder, Path.cwd()], has_checksum=(folder / RUN).exists())
-    if not (folder / RUN).exists():  # earlier versions added no seed to the other parts of a dataset
+    before = with_moved_paths(before, now, [folder, Path.cwd()], has_checksum=exists(folder / RUN))
+    if not exists(folder / RUN):  # earlier versions added no seed to the other parts of a dataset
         written = {each.path for each in settings(before)}
         for each in settings(now):
             if each.path[-1] == "seed" and each.path not in written and each.path[:-2] in written:

@@ -11,6 +11,7 @@ from roleml.library.rounds.metrics import Mode
 from roleml.runs.compare.comparison import Comparison, Value, split_mode_suffix
 from roleml.runs.compare.recorded_run import RecordedRun, is_test, is_validation, name_curves, read_run
 from roleml.runs.reading.curves import Curves
+from roleml.shared.paths import exists
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError
 from roleml.simulation.sweep.plan import PlannedRun
@@ -78,7 +79,7 @@ class EarlyEnd:
 
     def verdict(self, run: PlannedRun) -> str | None:
         """Read a running run's new metrics. Return the reason to stop it early, or None."""
-        if self._rule is None or self._first[run.label] is not run or not (run.folder / RECORD).exists():
+        if self._rule is None or self._first[run.label] is not run or not exists(run.folder / RECORD):
             return None
         reader, curves = self._records.setdefault(run.folder, (RecordReader(run.folder / RECORD), Curves()))
         for entry in reader.new():

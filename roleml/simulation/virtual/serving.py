@@ -23,6 +23,7 @@ from roleml.library.recorder.progress import Progress
 from roleml.library.recorder.record import SHOW_S, SURVEY_EACH_S, SURVEY_S, Record
 from roleml.messaging.link import ObjectSocket
 from roleml.shared.importing import importing_from
+from roleml.shared.paths import exists
 from roleml.shared.stop_limit import stop_limit
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 from roleml.simulation.main_process.execution import execute
@@ -101,7 +102,7 @@ def _run_experiment(setup: Setup, world: World, supervisor: Supervisor, control:
 
 def _last_time_s(folder: Path | None) -> float:
     """Return the simulated time of the last entry in a record, at which a resumed run continues."""
-    if folder is None or not (folder / RECORD).exists():
+    if folder is None or not exists(folder / RECORD):
         return 0.0
     return max((each.time - VIRTUAL_EPOCH_S for each in RecordReader(folder / RECORD).new()), default=0.0)
 

@@ -29,6 +29,7 @@ from roleml.messaging.signing import KEY_VARIABLE, load_key
 from roleml.runs.defaults import with_defaults
 from roleml.runs.origin import own_modules
 from roleml.shared.importing import importing_from
+from roleml.shared.paths import is_dir, is_file
 from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import take
@@ -153,7 +154,7 @@ def work(broker: str, folder: Path, say: Callable[[str], object]) -> None:
         CommandError: the key, the `PROTOCOL_VERSION` or a module is not that of the simulation.
         MsgConnectionError: the broker cannot be reached, or the simulation was lost.
     """
-    if not folder.is_dir():
+    if not is_dir(folder):
         raise CommandError(f"there is no folder {folder}; name the one with the modules of the application")
     source = os.path.abspath(folder)
     machine = re.sub(r"[^A-Za-z0-9]", "-", socket.gethostname())[:40]
@@ -201,7 +202,7 @@ def _require_same_code(folder: Path, version: str, code: Mapping[str, str]) -> N
             f"the simulation uses the protocol of RoleML {version}; install its version of RoleML here"
         )
     for path, digest in code.items():
-        if not (folder / path).is_file() or _source_hash((folder / path).read_bytes()) != digest:
+        if not is_file(folder / path) or _source_hash((folder / path).read_bytes()) != digest:
             raise CommandError(
                 f"{folder / path} is missing, or differs from the simulation's copy; copy the folder of the "
                 "application to this machine, and start the worker in it"

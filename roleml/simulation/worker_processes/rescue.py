@@ -23,6 +23,7 @@ from roleml.core.actor import rng_state
 from roleml.core.actor.checkpoints import CheckpointError
 from roleml.core.context import RoleInstanceID
 from roleml.experiments.experiment import Experiment
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replacing
 from roleml.shared.system_errors import explain
 from roleml.shared.waiting import Milestone
@@ -196,7 +197,7 @@ class Rescue:
         files = dict[str, bytes]()
         nbytes = 0
         for name in names:
-            if (path := checkpoint_of(self._folder, name)).exists():
+            if exists(path := checkpoint_of(self._folder, name)):
                 files[name] = _read_checkpoint(path)
                 nbytes += len(files[name])
             if nbytes >= MESSAGE_BYTES:

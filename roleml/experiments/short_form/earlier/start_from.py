@@ -25,6 +25,7 @@ from roleml.library.frameworks.trial import Inherited
 from roleml.runs.folder import PREDICTOR
 from roleml.shared.errors import option_error
 from roleml.shared.named import as_plain, with_objects
+from roleml.shared.paths import is_file
 
 #: the options that decide which numbers a model gets for a sample
 _PREPROCESSING_OPTIONS = ("normalize", "size", "grey", "pixel_range", "scale_pixels")
@@ -57,7 +58,7 @@ class EarlierModel:
             ValueError: `predictor.json` is damaged.
         """
         predictor_file = file.with_name(PREDICTOR)
-        if file.stem != "model" or not predictor_file.is_file():
+        if file.stem != "model" or not is_file(predictor_file):
             return None
         stored = StoredModel.at(str(file))
         if "schema" not in stored.description:

@@ -23,6 +23,7 @@ from roleml.runs.folder import CONFIG, PREDICTOR
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.named import Named
+from roleml.shared.paths import exists, is_file
 from roleml.shared.yaml_files import load_yaml
 
 
@@ -38,7 +39,7 @@ class StoredModel:
     def at(place: str) -> StoredModel:
         """Open a run's folder, given that folder or its model file. Raise ValueError if it has no model."""
         folder = Path(place)
-        if folder.is_file():
+        if is_file(folder):
             folder = folder.parent
         try:
             description = json.loads((folder / PREDICTOR).read_bytes())
@@ -96,7 +97,7 @@ class StoredModel:
 
     def read_arguments(self, *names: str) -> dict[str, Any]:
         """Return those of these arguments of `read` that the configuration of the model's run has."""
-        if not (self.folder / CONFIG).exists():
+        if not exists(self.folder / CONFIG):
             return {}
         reading = Description.of_handwritten(load_yaml(self.folder / CONFIG)).data or {}
         return {name: reading[name] for name in names if name in reading}

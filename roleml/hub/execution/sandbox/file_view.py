@@ -9,6 +9,7 @@ from enum import Enum
 from pathlib import Path
 
 from roleml.runs.folder import SITE_RECORD
+from roleml.shared.paths import is_dir, is_file
 
 #: The most entries of a folder that are mounted one by one. bubblewrap takes 9,000 arguments.
 MOST_ENTRIES = 1000
@@ -133,7 +134,7 @@ class FileView:
         for entry in entries:
             if entry.is_symlink():
                 self._links[entry] = os.readlink(entry)
-            elif (entry.is_file() or entry.is_dir()) and not self._looks_private(entry):
+            elif (is_file(entry) or is_dir(entry)) and not self._looks_private(entry):
                 self._mount(entry, access)
 
     def _looks_private(self, path: Path) -> bool:

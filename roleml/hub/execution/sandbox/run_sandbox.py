@@ -41,6 +41,7 @@ from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.library.secure import KEYS
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared import spool
+from roleml.shared.paths import exists, is_dir
 from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
@@ -247,9 +248,9 @@ def _warning_about(path: Path) -> Iterator[None]:
 
 def _keep_valid_declarations(file: Path, machine: str) -> None:
     """Keep only those names of queues and exchanges that the broker will let the supervisor delete."""
-    if file.is_dir():
+    if is_dir(file):
         shutil.rmtree(file)
-    elif file.exists():
+    elif exists(file):
         form = re.compile(rf"{re.escape(machine)}\.@[0-9a-f]{{8}} \S+ .*")
         lines = read_beginning(file, MOST_DECLARED_BYTES).split("\n")[:-1]
         lines = [

@@ -17,6 +17,7 @@ from urllib.parse import unquote, urlsplit
 import roleml
 from roleml.hub.execution.sandbox.file_view import Access, FileView
 from roleml.shared.launchers import SITE_LAUNCHER
+from roleml.shared.paths import is_file
 
 #: Patterns for the system's software. The rest of /etc and /opt may have secrets, and /run has sockets.
 _SYSTEM = (
@@ -108,7 +109,7 @@ def _python_software(import_paths: list[str]) -> Iterator[Path]:
     for path in map(Path, filter(os.path.isabs, import_paths)):
         installed = list(path.glob("*.dist-info"))
         is_library = path.name.endswith("-packages") or path.is_relative_to(Path(os.__file__).parent)
-        if is_library or installed or path.is_file():
+        if is_library or installed or is_file(path):
             yield path
         else:
             yield from modules_in(path)

@@ -22,6 +22,7 @@ from roleml.library.data.batching.array_views import combine
 from roleml.library.data.common.reading import read_once
 from roleml.library.data.generic.templates import XYDataset
 from roleml.library.data.splits.partition import check_share, split_for_clients
+from roleml.shared.paths import is_file
 
 __all__ = ["MNISTDataset", "combine", "read_idx", "read_parts"]
 
@@ -142,7 +143,7 @@ def _find_idx_file(folder: Path, part: Any, content: str, name: str) -> Path:
     """
     pattern = re.compile(rf"(?:(\w.*)-)?{_FILES[part]}-{content}[-.]idx\d-(ubyte|int)(\.gz)?")
     matches = (
-        pattern.fullmatch(file.name) for file in sorted(folder.glob("*"), reverse=True) if file.is_file()
+        pattern.fullmatch(file.name) for file in sorted(folder.glob("*"), reverse=True) if is_file(file)
     )
     files_by_set = {
         match[1] or "": folder / match[0] for match in matches if match and (match[1] or "").endswith(name)

@@ -9,6 +9,7 @@ from pathlib import Path
 from roleml.library.data.common.folder_layout import PART_NAMES, folders_in
 from roleml.library.data.common.reader_tools import Array, Piece
 from roleml.library.data.common.strings import name_of
+from roleml.shared.paths import is_dir
 
 
 class EmptyFolder(str):
@@ -33,9 +34,9 @@ def find_empty_clients(data: object, pieces: Sequence[Piece], owners: Array) -> 
 
 def _empty_folders(root: Path, clients: set[str]) -> Iterator[str]:
     """Yield the names of the folders without files that lie beside the folders of `clients`."""
-    if not root.is_dir():
+    if not is_dir(root):
         return
-    folders = {name_of(each.name): each for each in root.iterdir() if each.is_dir()}
+    folders = {name_of(each.name): each for each in root.iterdir() if is_dir(each)}
     folders = {name: folder for name, folder in folders.items() if not name.startswith((".", "__"))}
     are_clients = not clients.isdisjoint(folders)
     for name, folder in sorted(folders.items()):

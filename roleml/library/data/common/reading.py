@@ -14,6 +14,7 @@ from typing import Any
 
 from roleml.shared.file_locks import lock_file
 from roleml.shared.forks import close_in_forks
+from roleml.shared.paths import exists
 
 SHARED_DATA = "ROLEML_SHARED_DATA"
 """The environment variable with the folder through which the processes of a simulation share data."""
@@ -62,7 +63,7 @@ def _load_or_create_shared(file: Path, read: Callable[[], Any]) -> Any:
             lock_file(lock.fileno())
         except OSError:  # some file systems of clusters have no locks, and sharing only saves memory
             return read()
-        if not file.exists():
+        if not exists(file):
             new = file.with_suffix(".new")
             _write_mappable(new, read())
             new.rename(file)

@@ -14,6 +14,7 @@ import numpy as np
 from PIL import Image, ImageOps, TiffImagePlugin, UnidentifiedImageError
 
 from roleml.library.data.common.reader_tools import Array
+from roleml.shared.paths import exists
 
 #: the errors of Pillow's decoders for damaged files
 _DECODER_ERRORS = (OSError, SyntaxError, ValueError, EOFError, IndexError, struct.error)
@@ -76,7 +77,7 @@ def decode(file: Path, mode: str, size: int) -> tuple[Picture, bool]:
     except UnidentifiedImageError as error:
         raise UnreadableError(_unsupported_tiff_message(file) or "damaged") from error
     except _DECODER_ERRORS as error:
-        raise UnreadableError("damaged" if file.exists() else "not found") from error
+        raise UnreadableError("damaged" if exists(file) else "not found") from error
     values = np.asarray(image, np.float32) * 256 + np.asarray(low_bytes)
     if image.mode == "RGBA":
         opacity = values[..., 3:] / 65535

@@ -18,6 +18,7 @@ from roleml.library.data.common.strings import name_of, some
 from roleml.library.data.image_files.image_source import ListedImages
 from roleml.library.data.image_files.pixels import ImageFiles, is_image
 from roleml.shared.errors import option_error
+from roleml.shared.paths import is_file
 
 
 def read_folders(pieces: Sequence[Piece], options: ReadOptions, held_out: Collection[Path] = ()) -> Source:
@@ -125,7 +126,7 @@ def read_listed_images(
         """
         folder = table.parent
         file = folder / name.replace("\\", "/")
-        if file.is_file():
+        if is_file(file):
             return file
         subfolder = file.parent.name if file.parent != folder else None
         matches = [

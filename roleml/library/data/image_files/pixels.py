@@ -16,6 +16,7 @@ from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Quoting, bl
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import some
 from roleml.library.data.common.workers import Job, Workers
+from roleml.shared.paths import is_dir
 
 try:
     from PIL import ExifTags, Image, ImageOps
@@ -176,9 +177,9 @@ def images_for_prediction(given: Any, options: ReadOptions, others: Collection[s
     if not all(isinstance(entry, str | os.PathLike) for entry in images):
         return None
     files = list(map(Path, images))
-    if files[0].is_dir():
+    if is_dir(files[0]):
         inner = [entry for entry in files[0].iterdir() if not entry.name.startswith(".")]
-        if any(map(is_image, inner)) and not any(f.is_dir() or f.suffix.lower() in others for f in inner):
+        if any(map(is_image, inner)) and not any(is_dir(f) or f.suffix.lower() in others for f in inner):
             raise ValueError(f"{files[0]} is a folder; pass its files, as in sorted(glob('{files[0]}/*'))")
         return None
     if files[0].suffix.lower() in others:

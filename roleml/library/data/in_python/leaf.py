@@ -18,11 +18,12 @@ from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.common.reader_tools import Piece
 from roleml.library.data.common.source import Source
 from roleml.library.data.in_python.object_reader import collect_batches, read_objects
+from roleml.shared.paths import is_file
 
 
 def is_leaf(path: object) -> bool:
     """Return True if a file begins like a JSON file of the LEAF benchmark, such as those of FEMNIST."""
-    if not isinstance(path, Path) or path.suffix.lower() != ".json" or not path.is_file():
+    if not isinstance(path, Path) or path.suffix.lower() != ".json" or not is_file(path):
         return False
     with path.open("rb") as file:
         return bool(

@@ -23,6 +23,7 @@ from roleml.library.secure.means import columns_with_outliers
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.secure.vector import Arrays
 from roleml.shared.accounting.scopes import measuring
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_text
 
 #: To replace the sites that fail or have no test set, the final test asks up to this many times its sample.
@@ -99,7 +100,7 @@ class _TotalOfGroups:
         self.values: Arrays = {}
         self._key = key
         self._file = state_file("sampled-test.json") if key and floors().is_hub else None
-        if self._file is None or not self._file.exists():
+        if self._file is None or not exists(self._file):
             return
         stored = json.loads(self._file.read_bytes())
         if stored["key"] == key:

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from roleml.messaging.rabbitmq.private.endpoint import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CERTIFICATE_KEY
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_secret
 from roleml.shared.usage import CommandError
 
@@ -33,9 +34,9 @@ def issue_certificate(folder: Path, hosts: Sequence[str]) -> datetime:
     Raises:
         CommandError: a key or the authority is damaged, or only a part of the authority is left.
     """
-    if not (folder / AUTHORITY).exists() and not (folder / CERTIFICATE).exists():
+    if not exists(folder / AUTHORITY) and not exists(folder / CERTIFICATE):
         _create_authority(folder)
-    if not (folder / CERTIFICATE_KEY).exists():
+    if not exists(folder / CERTIFICATE_KEY):
         _create_key(folder / CERTIFICATE_KEY)
     try:
         authority = x509.load_pem_x509_certificate((folder / AUTHORITY).read_bytes())

@@ -26,6 +26,7 @@ from roleml.messaging.rabbitmq.private.node import (
 from roleml.messaging.rabbitmq.private.server import Server
 from roleml.shared.children import Child, Children
 from roleml.shared.errors import RoleMLError
+from roleml.shared.paths import exists
 from roleml.shared.posix import require_posix
 from roleml.shared.process_tree import is_running
 from roleml.shared.replacing import replace_secret
@@ -74,7 +75,7 @@ class Running:
     @staticmethod
     def read(file: Path) -> Running | None:
         """Return the record, or None if the file is missing or empty, as after a crash of the machine."""
-        text = file.read_text() if file.exists() else ""
+        text = file.read_text() if exists(file) else ""
         return Running(**json.loads(text)) if text else None
 
     def write(self, file: Path) -> None:
@@ -116,7 +117,7 @@ class PrivateBroker:
 
     def has_private_data(self) -> bool:
         """Tell whether the folder has been used by a broker without TLS."""
-        return (self.folder / "password").exists() and not (self.folder / AUTHORITY).exists()
+        return exists(self.folder / "password") and not exists(self.folder / AUTHORITY)
 
     def tls_url(self, endpoint: Endpoint) -> str:
         """Return the administrator's URL of a broker for other machines. It works only on this machine."""
@@ -141,7 +142,7 @@ class PrivateBroker:
         from roleml.messaging.rabbitmq.admin.permissions import new_password
 
         file = self.folder / "password"
-        if not file.exists():
+        if not exists(file):
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             replace_secret(file, new_password().encode())
         return file.read_text().strip()
@@ -232,7 +233,7 @@ class PrivateBroker:
 
     def delete(self) -> None:
         """Remove the folder of a stopped broker. Other folders are not removed."""
-        if (self.folder / "password").exists():
+        if exists(self.folder / "password"):
             shutil.rmtree(self.folder)
 
     def _nodes(

@@ -20,6 +20,7 @@ from roleml.messaging.rabbitmq.private.broker import (
 from roleml.messaging.rabbitmq.private.endpoint import Endpoint
 from roleml.messaging.rabbitmq.private.node import HERE, raise_open_files_limit, speaks_amqp
 from roleml.messaging.rabbitmq.private.server import Server
+from roleml.shared.paths import exists
 
 #: A tested minor version. The Compose files and brokers/make-env.sh name the same one.
 IMAGE = "rabbitmq:4.3-management"
@@ -128,9 +129,9 @@ class ContainerBroker:
 
     def delete(self) -> None:
         """Remove the volume, if this folder has had a container. It has the password of the folder."""
-        if not self._environment.exists() or shutil.which("docker") is None:
+        if not exists(self._environment) or shutil.which("docker") is None:
             return
-        if self._broker.record.exists():  # the container has crashed, and still holds the volume
+        if exists(self._broker.record):  # the container has crashed, and still holds the volume
             self._docker("rm", "--force", self._name)
         self._docker("volume", "rm", "--force", self._name)
 

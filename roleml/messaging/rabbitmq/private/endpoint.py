@@ -6,6 +6,7 @@ import json
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from roleml.shared.paths import exists
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
@@ -39,7 +40,7 @@ class Endpoint:
     def read(folder: Path) -> Endpoint | None:
         """Return the endpoint of a broker's folder, or None if that broker is not for other machines."""
         file = folder / _FILE
-        if not file.exists():
+        if not exists(file):
             return None
         try:
             return Endpoint(**json.loads(file.read_bytes()))

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from roleml.messaging.rabbitmq.private.endpoint import AUTHORITY, CERTIFICATE, CERTIFICATE_KEY
 from roleml.messaging.rabbitmq.private.server import Server
+from roleml.shared.paths import exists
 
 HERE = "127.0.0.1"
 
@@ -70,7 +71,7 @@ class NodeFiles:
             (self.folder / name).touch(0o600)  # the settings have a password
             (self.folder / name).write_text(text)
         cookie = self.folder / ".erlang.cookie"
-        if not cookie.exists():
+        if not exists(cookie):
             cookie.touch(0o600)
             cookie.write_text(self.cookie)
             cookie.chmod(0o400)
@@ -161,7 +162,7 @@ class NodeFiles:
         """Return the last lines of the node's output, which is in the file ``output``, and of its log."""
         parts = []
         for file in ("output", "log/node.log"):
-            if (path := self.folder / file).exists():
+            if exists(path := self.folder / file):
                 parts += [f"--- {file}", *path.read_text(errors="replace").splitlines()[-lines:]]
         return "\n".join(parts)
 

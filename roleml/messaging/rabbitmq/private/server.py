@@ -8,6 +8,8 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
+from roleml.shared.paths import exists, is_dir
+
 # Debian's /usr/sbin/rabbitmq-server is a wrapper that switches to the user rabbitmq, and only works for root.
 _DEBIAN = Path("usr/lib/rabbitmq/bin")
 _TARBALL = Path("sbin")
@@ -24,7 +26,7 @@ class Server:
     @staticmethod
     def installed() -> Server | None:
         """Return the server of this machine, or None."""
-        if (Path("/") / _DEBIAN / "rabbitmq-server").exists():
+        if exists(Path("/") / _DEBIAN / "rabbitmq-server"):
             return Server(Path("/") / _DEBIAN)
         found = shutil.which(
             "rabbitmq-server", path=f"{os.environ.get('PATH', '')}:/usr/local/sbin:/usr/sbin"
@@ -44,9 +46,9 @@ class Server:
             if server is None:
                 raise FileNotFoundError("RabbitMQ is not installed on this machine")
             return server
-        if (root / _DEBIAN / "rabbitmq-server").exists():
+        if exists(root / _DEBIAN / "rabbitmq-server"):
             return Server(Path("/") / _DEBIAN, root)
-        if (root / _TARBALL / "rabbitmq-server").exists():
+        if exists(root / _TARBALL / "rabbitmq-server"):
             return Server(root / _TARBALL)
         raise FileNotFoundError(
             f"{root} does not contain a RabbitMQ: expected {_DEBIAN}/rabbitmq-server or "
@@ -58,7 +60,7 @@ class Server:
         """The version in the name of the release's folder, or (0,) if it is unknown."""
         homes = [self.programs.parent.name]
         outside = self.outside(self.programs).parent / "lib"
-        if outside.is_dir():
+        if is_dir(outside):
             homes += [entry.name for entry in outside.iterdir()]
         for name in homes:
             if match := re.fullmatch(r"rabbitmq(?:_server)?-(\d+(?:\.\d+)*).*", name):

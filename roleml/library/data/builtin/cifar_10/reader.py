@@ -20,6 +20,7 @@ from roleml.library.data.common.reader_tools import Array, Piece
 from roleml.library.data.common.source import Source
 from roleml.library.data.in_python.object_reader import read_objects
 from roleml.shared.errors import option_error
+from roleml.shared.paths import is_dir, is_file
 
 _CIFAR_10: dict[str, Part] = {**dict.fromkeys(TRAINING_FILES, "train"), "test_batch": "test"}
 _CIFAR_100: dict[str, Part] = {"train": "train", "test": "test"}
@@ -37,13 +38,13 @@ def is_cifar(path: object) -> bool:
         return False
     if path.name in (*_CIFAR_10, *_CIFAR_100) and _is_batch(path):
         return True
-    has_batches = path.is_dir() and any(_is_batch(path / name) for name in (*_CIFAR_10, *_CIFAR_100))
-    return has_batches and not any(each.is_dir() and each.name[0] != "." for each in path.iterdir())
+    has_batches = is_dir(path) and any(_is_batch(path / name) for name in (*_CIFAR_10, *_CIFAR_100))
+    return has_batches and not any(is_dir(each) and each.name[0] != "." for each in path.iterdir())
 
 
 def _is_batch(file: Path) -> bool:
     """Tell whether a file with one of CIFAR's names is a batch. `train` and `test` also need `meta`."""
-    return file.is_file() and (file.name in _CIFAR_10 or file.with_name("meta").is_file())
+    return is_file(file) and (file.name in _CIFAR_10 or is_file(file.with_name("meta")))
 
 
 def read_cifar(pieces: Sequence[Piece], options: ReadOptions) -> Source:
@@ -62,9 +63,9 @@ def read_cifar(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     source.classes = classes or None
     source.task = "classification"
     source.field_options.add("target")
-    for folder in (piece.content for piece in pieces if piece.content.is_dir()):
-        expected = _CIFAR_100 if (folder / "meta").is_file() else _CIFAR_10
-        missing = [name for name in expected if not (folder / name).is_file()]
+    for folder in (piece.content for piece in pieces if is_dir(piece.content)):
+        expected = _CIFAR_100 if is_file(folder / "meta") else _CIFAR_10
+        missing = [name for name in expected if not is_file(folder / name)]
         if missing:
             source.notes.append(f"{folder.name} lacks {', '.join(missing)}, so it is not the whole data set")
     return source
@@ -72,7 +73,7 @@ def read_cifar(pieces: Sequence[Piece], options: ReadOptions) -> Source:
 
 def _batch_files(piece: Piece) -> Iterator[Piece]:
     """Yield a piece's files with their splits. A folder that is passed as `test` gives only its test set."""
-    if not piece.content.is_dir():
+    if not is_dir(piece.content):
         yield piece
         return
     files = {piece.content / name: part for name, part in (_CIFAR_10 | _CIFAR_100).items()}
@@ -99,7 +100,7 @@ def _read_batch(file: Path, target: Any) -> tuple[Array, Array, list[str]]:
         raise ValueError(f"{file} is not a CIFAR file: it needs one integer label for each image")
     images = rows.reshape(-1, 3, 32, 32)
     meta = file.with_name(_LABELS[key][0])
-    if not meta.is_file():
+    if not is_file(meta):
         return images, np.array(labels), []
     names = _load(meta).get(_LABELS[key][1])
     if not isinstance(names, list) or not all(0 <= label < len(names) for label in labels):
