@@ -303,7 +303,8 @@ def _disassemble(code: CodeType) -> str:
             parts.pop()  # the line number of a class
         else:
             parts.append(f"{instruction.opname} {_format_argument(instruction)}")
-    return f"{code.co_name}: {'; '.join(parts)}"
+    star_flags = code.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)
+    return f"{code.co_name}{code.co_varnames} {star_flags}: {'; '.join(parts)}"
 
 
 def _format_argument(instruction: dis.Instruction) -> str:

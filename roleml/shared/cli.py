@@ -53,7 +53,7 @@ class RuntimeCLI(Runnable):
         self.failure: Exception | None = None
         #: called at the end of the input
         self.on_eof: Callable[[], Any] = lambda: None
-        self._parser = _Parser(prog="", add_help=False)
+        self._parser = _Parser(prog="", add_help=False, color=False)  # its texts go into errors and logs
         self._commands = self._parser.add_subparsers(parser_class=_Parser, metavar="command", dest="command")
         self._funcs: dict[str, Callable[[argparse.Namespace, list[str]], Any]] = {}
         self._replaceable: set[str] = set()

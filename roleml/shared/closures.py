@@ -27,6 +27,7 @@ def deep_copy_with_closures[T](original: T, memo: dict[int, Any]) -> T:
 
     A function is copied if its closure, defaults or attributes lead to an object that was copied. Its global
     variables stay the same, and so do its other variables that do not lead to such an object.
+    A function is not replaced within a cache of `functools`, a property, a weak reference or an array.
     """
     duplicate = copy.deepcopy(original, memo)
     copied_ids = {key for key, value in memo.items() if key != id(value)} - {id(memo)}

@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterator, Sequence
 
 _HEADER = "Traceback (most recent call last):"
-#: Python writes these before an error that does not end the process, such as one in `__del__`.
-_NOT_FATAL = ("Exception ignored", "Exception in thread")
+#: Python writes these before an error that does not end the process, such as one in `__del__` or in a worker.
+_NOT_FATAL = re.compile(r"Exception ignored|Exception in thread|--- Logging error ---|Process \S+:$")
 _CHAINED = ("During handling of the above exception", "The above exception was the direct cause")
 #: colours, and the prefix that torch gives a traceback in a process group
 _DECORATION = re.compile(r"\x1b\[[\d;]*m|^\[rank\d+\]: ?")
@@ -32,7 +32,7 @@ def failure_excerpt(lines: Sequence[str], count: int) -> list[str]:
 def traceback_end(lines: Sequence[str]) -> int:
     """Return the number of lines up to and including the error of the last traceback, or else of all lines.
 
-    An error of a thread, a finalizer or an exit handler counts only if there is no other.
+    An error of a thread, a worker, a logger, a finalizer or an exit handler counts only if there is no other.
     """
     _, end = max(_tracebacks(lines), default=(False, len(lines)))
     return end
@@ -47,7 +47,7 @@ def _tracebacks(lines: Sequence[str]) -> Iterator[tuple[bool, int]]:
         if text.endswith(_HEADER) and not text.lstrip().startswith("|"):  # else it is part of a group
             header = text
             if not previous.startswith(_CHAINED):
-                may_be_fatal = not any(words in previous for words in _NOT_FATAL)
+                may_be_fatal = not _NOT_FATAL.search(previous)
         elif header and text and not text.startswith(" "):
             is_group = "Exception Group" in header  # all its lines are indented, also its errors
             yield may_be_fatal, position if is_group else position + 1

@@ -31,7 +31,7 @@ def fork_by_default() -> None:
 def _may_have_been_chosen() -> bool:
     """Return True if the start method comes from a parent process, or the user's code may have set it."""
     is_inherited = multiprocessing.parent_process() is not None
-    return is_inherited or any("set_start_method" in text for text in _program_texts())
+    return is_inherited or any("set_start_method(" in text for text in _program_texts())
 
 
 def _program_texts() -> Iterator[str]:

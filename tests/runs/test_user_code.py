@@ -92,6 +92,8 @@ EDITS = [
     ("return x in {'a', 'b'}", "return x in {'a', 'c'}"),
     ("return [each + 1 for each in x]", "return [each + 2 for each in x]"),
     ("return lambda: 1", "return lambda: 2"),
+    ("return lambda a, b: a - b", "return lambda b, a: a - b"),
+    ("return lambda a: a", "return lambda *a: a"),
     (
         "if x:\n        x()\n        y()\n    return y(x(y(x)))",
         "if x:\n        x()\n    y()\n    return y(x(y(x)))",

@@ -89,6 +89,18 @@ def test_help_lists_the_commands(cli: RuntimeCLI, capsys: pytest.CaptureFixture[
     assert "More words" not in shown
 
 
+def test_help_and_errors_have_no_colours(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("PYTHON_COLORS", "1")
+    cli = RuntimeCLI("FL")
+    cli.add_command("start", start, expand_arguments=True)
+    cli.execute("help")
+    assert "  start [--num_rounds NUM_ROUNDS]" in capsys.readouterr().out
+    with pytest.raises(CommandLineError, match=r"^usage: +start \[-h\]"):
+        cli.execute("start --num_rounds")
+
+
 @pytest.mark.parametrize(
     ("line", "complaint"),
     [

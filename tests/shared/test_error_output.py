@@ -30,6 +30,8 @@ CHAIN = ["", "During handling of the above exception, another exception occurred
         NOISE,
         ["Exception ignored in atexit callback f:", *OTHER, *CHAIN, *OTHER, *NOISE],
         ["Exception in thread Thread-1:", *OTHER],
+        ["--- Logging error ---", *OTHER, "Call stack:"],
+        ["Process ForkPoolWorker-1:", *OTHER],
     ],
 )
 def test_the_error_that_ended_the_process_is_found(before: list[str], after: list[str]) -> None:

@@ -165,9 +165,8 @@ class _Trial:
                 return
             again, kept_again = observe(batch)
             differing = [name for name in differing if _equal(kept[name], kept_again[name])]
-            repeats = list(
-                map(self._agree, seen, again, strict=False)
-            )  # what follows a random value is random too
+            # what follows a random value is random too
+            repeats = list(map(self._agree, seen, again, strict=False))
             agrees = [each or not all(repeats[: at + 1]) for at, each in enumerate(agrees)]
         _require(agrees[0], _MIXES)
         _require(
@@ -194,9 +193,8 @@ class _Trial:
             with rng_state.seeded(""):
                 rows.append(self._gradients(batch, training=True)[1][0])
                 draws.add(self._draws())
-        if len(draws) == 1 and all(
-            map(_equal, rows, rows[2:], strict=False)
-        ):  # else the seed does not decide all
+        seed_decides_all = len(draws) == 1 and all(map(_equal, rows, rows[2:], strict=False))
+        if seed_decides_all:
             limit = max(float(rows[0].norm()), 0.01)
             _require(not (rows[0] - rows[1]).norm() > self._jumps * limit, _MIXES_GRADIENTS)
 

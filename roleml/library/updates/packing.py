@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from compression import zstd
 from typing import Any, ClassVar
 
 import numpy as np
@@ -29,6 +28,16 @@ class Zstd(Step):
     stage: ClassVar[Stage] = Stage.PACK
     _reads_blocks = True
 
+    def __init__(self) -> None:
+        try:
+            from compression import zstd
+        except ImportError as error:  # the module is an optional part of Python
+            raise ImportError(
+                "the step 'zstd' needs a Python that was built with libzstd; "
+                "use another build, or remove the step"
+            ) from error
+        self._zstd: Any = zstd
+
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
         transfer.extras[:] = [self._packed(extra) for extra in transfer.extras]
         packed = self._packed(values)
@@ -51,7 +60,7 @@ class Zstd(Step):
             return [self._packed(each) for each in value]
         if not isinstance(value, np.ndarray | LazyRow) or value.size * value.dtype.itemsize < LEAST_BYTES:
             return value
-        packed = np.frombuffer(zstd.compress(_byte_planes(value), level=LEVEL), np.uint8)
+        packed = np.frombuffer(self._zstd.compress(_byte_planes(value), level=LEVEL), np.uint8)
         return {"zstd": packed, "type": value.dtype.str, "size": len(value)}
 
     def _unpacked(self, value: Any, most: int) -> Any:
@@ -66,8 +75,8 @@ class Zstd(Step):
         if not 0 <= nbytes <= most:
             raise ValueError(f"an array of {nbytes} bytes is too large for this model")
         try:
-            planes = zstd.ZstdDecompressor().decompress(packed, max_length=nbytes)
-        except zstd.ZstdError as error:
+            planes = self._zstd.ZstdDecompressor().decompress(packed, max_length=nbytes)
+        except self._zstd.ZstdError as error:
             raise ValueError(f"an array cannot be decompressed: {error}") from error
         array: Array = np.frombuffer(planes, np.uint8).reshape(-1, size).T.copy().view(kind).reshape(-1)
         return array

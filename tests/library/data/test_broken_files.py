@@ -42,6 +42,19 @@ class Clips:
         return np.array([float(file.read_text()) for file in self.folder.iterdir()]), index % 2
 
 
+class ClipsWithHandle(Clips):
+    """A dataset whose second attempt fails in another way."""
+
+    def __getitem__(self, index: int) -> Any:
+        folder = vars(self).pop("folder")
+        return np.array([float(file.read_text()) for file in folder.iterdir()]), index % 2
+
+
+def test_reading_an_item_again_does_not_replace_its_error(folder: Path) -> None:
+    with pytest.raises(ValueError, match="could not convert"):
+        read(folder, reader=ClipsWithHandle)
+
+
 @pytest.mark.parametrize("reader", [in_list, in_nested_dict, in_generator, Clips])
 def test_the_file_in_a_comprehension_is_named(folder: Path, reader: Any) -> None:
     tools = list(map(sys.monitoring.get_tool, range(6)))

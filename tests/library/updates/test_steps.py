@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from types import SimpleNamespace
 from typing import Any
 
@@ -161,6 +163,18 @@ def test_a_small_update_does_not_become_a_huge_array() -> None:
     hostile = Packed(steps, packed.values, [None, ["<f4", 10**12]], packed.others)
     with pytest.raises(ValueError, match="4000000000000 bytes is too large for this model"):
         Pipeline(steps).unpack(hostile, known, role(SERVER), CLIENT)
+
+
+@pytest.mark.cold_starts
+def test_a_python_without_libzstd_lacks_only_that_step() -> None:
+    program = (
+        "import sys; sys.modules['_zstd'] = None\n"
+        "from roleml.library.updates.pipeline import Pipeline\n"
+        "Pipeline(['int8']); print('imported'); Pipeline(['zstd'])"
+    )
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert done.stdout == "imported\n"
+    assert "needs a Python that was built with libzstd" in done.stderr
 
 
 def test_each_step_of_the_library_is_tested_here() -> None:

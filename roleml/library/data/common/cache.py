@@ -14,7 +14,7 @@ from typing import Any
 from roleml.library.data.common.folder_layout import folders_in
 
 _MAX_RESULTS = 4
-#: the types that a key has by value; the check for the last one is the slowest
+#: the types that a key has by value
 _SCALARS = (type(None), str, bytes, int, float)
 #: the number of paths that are checked for changes on each use of a result
 _PATHS_CHECKED_ON_EACH_USE = 100

@@ -68,7 +68,7 @@ def record_paths_of_retry(error: Exception, read: Callable[[], object]) -> Recor
     instructions = (each for frame in _failed_frames(error) for each in dis.get_instructions(frame.f_code))
     if not any(each.opname == "LOAD_FAST_AND_CLEAR" for each in instructions):  # it begins a comprehension
         return {}
-    with recording_paths() as recorded, suppress(type(error)):
+    with recording_paths() as recorded, suppress(Exception):  # the caller raises the first error
         read()
     return recorded
 

@@ -58,16 +58,18 @@ def alpha_instead_of_c(estimator: Any) -> Iterator[None]:
 
     Stored models and runs have `C`, and `fit` would warn of it. Invalid options stay, for `fit` to reject.
     """
-    inverse: Any = getattr(estimator, "C", None)
-    is_logistic_with_c = is_logistic(estimator) and isinstance(inverse, Real) and float(inverse) > 0
+    inverse_strength: Any = getattr(estimator, "C", None)
+    is_logistic_with_c = (
+        is_logistic(estimator) and isinstance(inverse_strength, Real) and float(inverse_strength) > 0
+    )
     if not is_logistic_with_c or estimator.alpha != 1:
         yield
         return
-    estimator.C, estimator.alpha = "deprecated", 1 / inverse
+    estimator.C, estimator.alpha = "deprecated", 1 / inverse_strength
     try:
         yield
     finally:
-        estimator.C, estimator.alpha = inverse, 1.0
+        estimator.C, estimator.alpha = inverse_strength, 1.0
 
 
 def is_least_squares(estimator: Any) -> bool:
@@ -320,8 +322,8 @@ def _penalties(estimator: Any) -> tuple[float, float | Array]:
         return ratio * estimator.alpha, (1 - ratio) * estimator.alpha
     if not is_logistic(estimator):
         return 0.0, np.asarray(getattr(estimator, "alpha", 0.0), float)
-    inverse = getattr(estimator, "C", None)
-    alpha = 1 / float(inverse) if isinstance(inverse, Real) else estimator.alpha
+    inverse_strength = getattr(estimator, "C", None)
+    alpha = 1 / float(inverse_strength) if isinstance(inverse_strength, Real) else estimator.alpha
     ratio = estimator.l1_ratio or 0.0
     return ratio * alpha, (1 - ratio) * alpha
 
