@@ -61,6 +61,18 @@ def test_the_end_of_a_role_warns_of_work_that_its_run_has_left(actors, caplog, r
     assert not failures_of(role.base).report().failures
 
 
+def test_a_stop_right_after_the_return_of_run_warns_of_an_unread_map(actors, caplog):
+    """The thread of `run()` is still alive while it tells its listeners."""
+    declarations = {"run": keep_unread_map, "workers": rml.WorkerPool("worker")}
+    role = type("Search", (rml.Role, rml.Runnable), declarations)()
+    lab, stopped = actors.make("lab", {"search": role}), queue.SimpleQueue()
+    lab.when_returned(lambda name, _: stopped.put(lab.stop_role(name)))
+    lab.start()
+    stopped.get(timeout=DEADLINE_S)
+    (complaint,) = complaints(caplog)
+    assert complaint.startswith(UNREAD_MAP)
+
+
 def stop_after_signal(actor):
     with StopSignals() as signals:
         signals.hold()

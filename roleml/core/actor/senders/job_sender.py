@@ -118,6 +118,7 @@ class JobSender(Sender, Pool):
         self._last_left_job = 0
         #: the channel of each `map` whose results nobody has begun to read
         self.unread_maps: dict[object, str] = {}
+        self._has_run_returned = False
         #: the time for which jobs have waited without a ready member
         self._stall: Deadline | None = None
         self._call_numbers = itertools.count(1)
@@ -488,6 +489,7 @@ class JobSender(Sender, Pool):
     # the end of the role
 
     def record_return_of_run(self) -> None:
+        self._has_run_returned = True
         self._last_left_job = max((job.number for job in self._unfinished_jobs()), default=0)
 
     def unfinished_futures(self) -> list[Future[Any]]:
@@ -495,7 +497,8 @@ class JobSender(Sender, Pool):
 
     def stop_waits(self) -> None:
         self._is_stopping = True
-        self.unread_maps.clear()  # the stop may keep run() from reading them
+        if not self._has_run_returned:
+            self.unread_maps.clear()  # the stop may keep run() from reading them
         jobs = self._unfinished_jobs()
         self._cancel_at_stop([job for job in jobs if not job.context.copy().run(executions_here)])
 
