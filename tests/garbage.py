@@ -11,6 +11,8 @@ from collections.abc import Generator
 
 import psutil
 import pytest
+from hypothesis import find
+from hypothesis import strategies as st
 
 from roleml.shared.allocator import return_freed_memory
 from tests.warm.server import GC_THRESHOLDS, move_into_huge_pages
@@ -46,7 +48,9 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_collection_finish() -> None:
-    """Speed up the access to all that the test files have imported."""
+    """Prepare all that the test files have imported for being frozen, and speed up the access to it."""
+    # At its first use, Hypothesis checks that its generator has a referrer. It would not find a frozen one.
+    find(st.none(), lambda _: True)
     if sys.platform == "linux":
         move_into_huge_pages()
 
