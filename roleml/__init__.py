@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 
 from roleml import legacy
-from roleml.shared import start_method
 
 __all__ = ["LOG_LEVEL_INTERNAL", "__version__"]
 
@@ -19,4 +18,3 @@ LOG_LEVEL_INTERNAL = 5
 
 logging.addLevelName(LOG_LEVEL_INTERNAL, "INTERNAL")
 legacy.install()
-start_method.fork_by_default()

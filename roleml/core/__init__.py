@@ -8,3 +8,9 @@
 - `advisories.py` guards searches of the user's objects for a note or warning. It logs a failure instead of
   stopping the run, so privacy guards and caveats must not use it.
 """
+
+from __future__ import annotations
+
+from roleml.shared import start_method
+
+start_method.fork_by_default()

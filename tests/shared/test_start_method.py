@@ -36,7 +36,10 @@ def output_of(folder: Path, *lines: str) -> str:
 def test_only_a_choice_replaces_the_default(tmp_path: Path, before: str, after: str, method: str) -> None:
     (tmp_path / "settings.py").write_text(f"import multiprocessing\n{CHOICE}")
     report = "print(multiprocessing.get_start_method())"
-    assert output_of(tmp_path, "import multiprocessing", before, "import roleml", after, report) == method
+    assert (
+        output_of(tmp_path, "import multiprocessing", before, "import roleml.essentials", after, report)
+        == method
+    )
 
 
 @pytest.mark.parametrize(("cell", "method"), [(USE, DEFAULT), (CHOICE, "forkserver")])
@@ -45,7 +48,10 @@ def test_an_earlier_cell_of_a_notebook_counts_only_if_it_chose(
 ) -> None:
     (tmp_path / "cell").write_text(cell)
     kernel = "import multiprocessing, pathlib; _ih = [pathlib.Path('cell').read_text()]; exec(_ih[0])"
-    assert output_of(tmp_path, kernel, "import roleml", "print(multiprocessing.get_start_method())") == method
+    assert (
+        output_of(tmp_path, kernel, "import roleml.essentials", "print(multiprocessing.get_start_method())")
+        == method
+    )
 
 
 OWN_WORKERS = """
