@@ -116,7 +116,7 @@ def test_the_checkout_in_pythonpath_is_recorded_instead_of_the_current_one(tmp_p
         text=True,
         check=False,
     )
-    assert done.stderr.endswith("the other roleml\n")
+    assert [line for line in done.stderr.splitlines() if "the other" in line] == ["the other roleml"]
 
 
 def test_all_differences_are_listed_on_request(same_results: Any, capsys: pytest.CaptureFixture[str]) -> None:

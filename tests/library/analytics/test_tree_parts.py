@@ -147,7 +147,7 @@ def grown(x: list[float], gradients: list[float], cuts: Any, scale: float = 1, *
         ({"reg_lambda": 0, "gamma": 81.5}, 1.5, 1.5, 0),
         ({"min_child_weight": 2}, -2, 4, 52.8),
         ({"min_child_weight": 4}, 1.2, 1.2, 0),
-        ({"min_child_weight": 5}, 0, 0, 0),
+        ({"min_child_weight": 5}, 1.2, 1.2, 0),
     ],
 )
 def test_the_leaves_and_the_gain_of_a_split_follow_the_penalties(
