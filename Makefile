@@ -213,11 +213,12 @@ papers: $(VENV)/.dev ## reproduce published results, and write docs/reference/pa
 	$(BIN)/python -m benchmarks.methods.papers $(ARGS)
 
 # The peers have their own environment. It borrows the project's packages, so all programs use the same torch.
+# pfl-research declares Python 3.12 as its last, but runs on 3.14.
 $(VENV)-bench/.peers: benchmarks/peers.txt $(VENV)/.dev
 	$(BIN)/python -m venv --clear --without-pip $(@D)
 	$(BIN)/python -c 'import site; print(f"import site; site.addsitedir({site.getsitepackages()[0]!r})")' \
 	  > "`$(@D)/bin/python -c 'import site; print(site.getsitepackages()[0])'`/project.pth"
-	$(@D)/bin/python -m pip install --quiet --no-compile --no-warn-conflicts --requirement $<
+	$(@D)/bin/python -m pip install --quiet --no-compile --no-warn-conflicts --ignore-requires-python --requirement $<
 	@touch $@
 
 # NVFlare needs neither torch nor the versions that Flower pins.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from dataclasses import replace
 from typing import Any
@@ -62,6 +63,7 @@ def simulate(task: Task) -> tuple[float, float]:
     """Return the seconds of the rounds, and the loss of the final model."""
     module, clients = Module(task.model), selected(task)
     users = FederatedDataset(lambda client: Dataset(samples_of(client, task.samples)), lambda: next(clients))
+    asyncio.set_event_loop(asyncio.new_event_loop())  # pfl-research expects one
     begin_s = time.perf_counter()
     Averaging().run(
         algorithm_params=NNAlgorithmParams(

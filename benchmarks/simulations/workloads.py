@@ -9,6 +9,7 @@ This prints the times of one simulation as JSON. They include neither the import
 from __future__ import annotations
 
 import argparse
+import asyncio
 import json
 import random
 import resource
@@ -203,6 +204,7 @@ def simulate_in_pfl(work: Workload, module: Any, data: ClientData) -> dict[str, 
     from pfl.hyperparam import NNTrainHyperParams
     from pfl.model.pytorch import PyTorchModel
 
+    asyncio.set_event_loop(asyncio.new_event_loop())  # pfl-research expects one
     began_s = time.perf_counter()
     module.loss = lambda x, y: nn.functional.cross_entropy(module.train()(x), y)
     module.metrics = lambda _x, _y: {}  # so that clients only train
