@@ -11,7 +11,7 @@ from collections.abc import Generator
 
 import psutil
 import pytest
-from hypothesis import find
+from hypothesis import given
 from hypothesis import strategies as st
 
 from roleml.shared.allocator import return_freed_memory
@@ -33,6 +33,11 @@ def collect_all_garbage() -> None:
     return_freed_memory()
 
 
+@given(st.none())
+def use_hypothesis(_: None) -> None:
+    """At its first use, Hypothesis checks that its generator has a referrer. It cannot find a frozen one."""
+
+
 def pytest_configure() -> None:
     gc.set_threshold(*GC_THRESHOLDS)
 
@@ -49,8 +54,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 def pytest_collection_finish() -> None:
     """Prepare all that the test files have imported for being frozen, and speed up the access to it."""
-    # At its first use, Hypothesis checks that its generator has a referrer. It would not find a frozen one.
-    find(st.none(), lambda _: True)
+    use_hypothesis()
     if sys.platform == "linux":
         move_into_huge_pages()
 

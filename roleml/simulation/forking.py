@@ -82,7 +82,7 @@ def fork() -> int:
         with suppress(AttributeError, OSError, ValueError):  # it is None or closed
             stream.flush()  # type: ignore[union-attr]  # see above
     with warnings.catch_warnings():
-        # Python warns of any other thread, even that of the allocator.
+        # Python warns of any other thread, even the allocator's.
         warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning)
         return os.fork()
 
