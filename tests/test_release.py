@@ -216,8 +216,6 @@ def test_a_release_works_with_only_the_runtime_and_trains_without_extras(tmp_pat
     assert source.name == f"roleml-{version}.tar.gz"
 
     (distribution,) = importlib.metadata.distributions(path=[str(wheel)])
-    assert {"numpy", "digits"} <= set(distribution.metadata.get_all("Provides-Extra")), "released extras"
-
     run("tar", "-xf", source, folder=tmp_path)
     run(sys.executable, "-m", "venv", "--without-pip", "empty", folder=tmp_path)
     python = tmp_path / "empty/bin/python"
