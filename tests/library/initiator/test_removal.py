@@ -362,7 +362,7 @@ def test_failing_clients_still_end_a_run_after_a_removal(actors: Actors) -> None
         fleet.begin().result(DEADLINE_S)
 
 
-@pytest.mark.parametrize("has_broker", [False, pytest.param(True, marks=pytest.mark.system)])
+@pytest.mark.parametrize("has_broker", [False, pytest.param(True, marks=pytest.mark.broker)])
 def test_a_round_that_waits_for_lost_clients_gives_up_a_removed_one(
     actors: Actors, has_broker: bool, request: pytest.FixtureRequest
 ) -> None:
@@ -613,7 +613,7 @@ def test_a_run_that_waits_for_lost_clients_keeps_nothing_for_its_past_waits(acto
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("has_broker", [False, pytest.param(True, marks=pytest.mark.system)])
+@pytest.mark.parametrize("has_broker", [False, pytest.param(True, marks=pytest.mark.broker)])
 def test_memory_and_the_work_of_a_round_do_not_grow_while_200_clients_pass(
     actors: Actors, has_broker: bool, request: pytest.FixtureRequest
 ) -> None:
