@@ -90,8 +90,7 @@ groups:
           summary: Run {{ $labels.run }} of {{ $labels.owner }} makes no progress.
           description: "'roleml status' shows what the run is waiting for."
 
-      # The alert ends after an hour, or when the alert for the next failure replaces it. A hub up to 1.3.0 does not tell
-      # when a run ended, so the run's time in the queue is taken off that hour.
+      # The alert ends after an hour, or when the alert for the next failure replaces it.
       - alert: RoleMLRunFailed
         expr: |
           time() - roleml_hub_last_failure_timestamp_seconds < 3600
