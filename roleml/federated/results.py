@@ -73,6 +73,10 @@ class Trained(Predictor):
         trained._model_options = _model_options_in(options)
         return trained
 
+    def __setstate__(self, state: Mapping[str, Any]) -> None:
+        """Restore a pickled result. Those up to 8cd27e4 lack some attributes."""
+        vars(self).update({"caveats": [], "contributions": {}, "_model_options": {}, **state})
+
     def for_client(self, client: str) -> Predictor:
         """Return the model of one client, such as "north" or "client1": see `client` in `federated.load`.
 
@@ -117,6 +121,9 @@ class Evaluated:
         self.caveats = list(caveats)
         """The limits of the scores, such as a class that was not tested. `str` gives their sentences."""
         self._summary = summary
+
+    def __setstate__(self, state: Mapping[str, Any]) -> None:
+        vars(self).update({"caveats": [], **state})  # the pickles of 8cd27e4 lack that attribute
 
     def __fspath__(self) -> str:
         """Return the path of the run folder, so that this object can be used as a path."""

@@ -2,12 +2,38 @@
 
 from __future__ import annotations
 
+import json
+import pickle
+import shutil
+from pathlib import Path
+
 import pytest
 
 from tests.programs import run_program
 from tests.released.releases import LAST_RELEASE
 
 RELEASE_1_2_0 = "5f2fac48"
+PICKLES = Path(__file__).parent / "stored/pickles"
+
+
+@pytest.mark.parametrize("version", ["5c1518a", "8cd27e4", "2fab5f2", "bb80bcb", "155d746"])
+def test_stored_results_and_predictors_give_their_answers(tmp_path, version):
+    folder = shutil.copytree(PICKLES, tmp_path / "pickles")
+    code, output = run_program(folder, "answers", version)  # a new process has imported no old path yet
+    assert code == 0, output
+    found = json.loads(output.splitlines()[-1])
+    text = (folder / version / "expected.json").read_text()
+    assert found == json.loads(text, parse_float=lambda number: pytest.approx(float(number)))
+
+
+@pytest.mark.parametrize("name", ["script-result", "evaluation-result"])
+def test_a_result_that_was_pickled_without_caveats_has_none(name):
+    assert pickle.loads((PICKLES / f"8cd27e4/{name}.pickle").read_bytes()).caveats == []
+
+
+def test_a_result_that_was_pickled_without_contributions_has_none():
+    assert pickle.loads((PICKLES / "5c1518a/script-result.pickle").read_bytes()).contributions == {}
+
 
 PROGRAM = """
 import pickle
@@ -69,6 +95,60 @@ def test_a_pickled_run_has_the_same_predictions_and_samples(package_of, tmp_path
     (tmp_path / "program.py").write_text(PROGRAM)
     for step, version in (("write", "2fab5f2"), ("read", None)):
         code, output = run_program(tmp_path, "program", step, PYTHONPATH=package_of(version))
+        assert code == 0, output
+
+
+FIRST_PICKLES = """
+import pickle
+import sys
+from pathlib import Path
+
+import numpy as np
+import torch
+from PIL import Image
+
+from roleml import federated
+
+random = np.random.default_rng(0)
+x = random.normal(size=(40, 4)).astype(np.float32)
+y = (x.sum(axis=1) > 0).astype(int)
+soft_labels = np.eye(2, dtype=np.float32)[y] * 0.8 + 0.1
+for_images = torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(3 * 8 * 8, 2))
+COMMON = {"clients": 2, "rounds": 1, "quiet": True}
+
+
+def use(run, double, soft):
+    images, labels = next(iter(run.data.batches("test")))
+    files = ["images/a/0.png", "images/b/1.png"]
+    return [run.predict(files), images, labels, double.scores(x), soft.predict(x)]
+
+
+if sys.argv[1] == "write":
+    for index in range(24):
+        (folder := Path("images", "ab"[index % 2])).mkdir(parents=True, exist_ok=True)
+        Image.fromarray(random.integers(0, 255, (8, 8, 3), np.uint8)).save(folder / f"{index}.png")
+    objects = [federated.train(for_images, "images", size=8, **COMMON)]
+    for model, labels, options in (
+        (torch.nn.Linear(4, 2).double(), y, {}),
+        (torch.nn.Linear(4, 2), soft_labels, {"loss": torch.nn.CrossEntropyLoss()}),
+    ):
+        run = federated.train(model, (x, labels), **COMMON, **options)
+        objects.append(federated.load(run.folder, model))
+    Path("objects.pickle").write_bytes(pickle.dumps((objects, use(*objects))))
+else:
+    objects, expected = pickle.loads(Path("objects.pickle").read_bytes())
+    np.testing.assert_equal(use(*objects), expected)
+    np.testing.assert_equal(use(*pickle.loads(pickle.dumps(objects))), expected)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.extra
+@pytest.mark.parametrize("version", ["5c1518a", "a1609ed9", "8cd27e4"])
+def test_pickles_of_image_files_float64_and_soft_labels_give_the_same_answers(package_of, tmp_path, version):
+    (tmp_path / "program.py").write_text(FIRST_PICKLES)
+    for step, package in (("write", package_of(version)), ("read", package_of(None))):
+        code, output = run_program(tmp_path, "program", step, PYTHONPATH=package)
         assert code == 0, output
 
 

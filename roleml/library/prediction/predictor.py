@@ -67,6 +67,8 @@ class Predictor:
 
     #: the `run`, the `checksum` of its weights, and any `client`, for an exported file
     _origin: Mapping[str, str] = MappingProxyType({})
+    #: the value for the pickles up to 8cd27e4, which lack it
+    _keeps_shares = False
 
     def __init__(
         self, model: Any, preparation: Preparation | None, *, partial: bool = False, keeps_shares: bool = True

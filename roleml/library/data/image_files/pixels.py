@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -56,6 +56,10 @@ class ImageFiles:
         self._files = files
         self._options = options
         self._cached: dict[int, Array] = {}
+
+    def __setstate__(self, state: Mapping[str, Any]) -> None:
+        """Restore pickled files. Up to a1609ed9, the cache has the name `_kept`."""
+        vars(self).update({"_cached" if name == "_kept" else name: value for name, value in state.items()})
 
     def __call__(self, indices: Array) -> Array:
         """Return the images with these indices as one float32 array `(n, channels, size, size)`."""

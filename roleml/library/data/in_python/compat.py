@@ -1,4 +1,4 @@
-"""Sources in the pickles of release 2fab5f2. A pickled result of `train` has one, beside its model."""
+"""Data in the pickles up to 2fab5f2. A pickled result of `train` has them, beside its model."""
 
 from __future__ import annotations
 
@@ -42,8 +42,22 @@ class PickledSamples:
         }
 
 
+def upgrade_pickled_image_data(state: dict[str, Any]) -> None:
+    """Bring the attributes of `Data` up to 8cd27e4 into today's form. Only image files could be pickled."""
+    source = state["source"]
+    _upgrade_source(source)
+    state.setdefault("_inputs_error", state.pop("_unfit", None))
+    state.setdefault("_division_error", None)
+    state.update(_given=None, _samples={}, rebatched_parts=())
+    targets = vars(state["targets"])
+    targets.setdefault("_listed_classes", targets.pop("_given", []))
+    targets.setdefault("ignored", None)
+    targets.update(_source=source, are_whole=True, counts=None)
+    vars(state["parts"]).setdefault("held_out", [])
+
+
 def upgrade_pickled_data(state: dict[str, Any]) -> None:
-    """Bring the attributes of `Data` into today's form."""
+    """Bring the attributes of `Data` of 2fab5f2 into today's form."""
     collect_streams = state.pop("_collect")
     state["_given"] = None if collect_streams is None else collect_streams.args[0]
     state["rebatched_parts"] = ()

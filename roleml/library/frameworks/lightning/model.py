@@ -83,6 +83,8 @@ class LightningModel(ModuleModel):
     allows_views = False  # its hooks may keep any state, so simulated clients cannot share one module
     #: True for a model that only serves the trials before a run, which may therefore change it
     is_throwaway = False
+    #: the value for the pickles of 8cd27e4, which lack it
+    _scale: Scale | None = None
 
     def build_model(  # type: ignore[override]  # the options of this model
         self,
@@ -131,7 +133,7 @@ class LightningModel(ModuleModel):
 
         build = partial(super().build_model, lambda: network, shape, **options)
         self._unscored: dict[str, Any] | None = None
-        self._scale: Scale | None = None
+        self._scale = None
         self._output_layer = ""
         try:
             built = build()

@@ -183,6 +183,11 @@ class EstimatorModel:
             self._deviation = 1.0
         self.estimator = copy.deepcopy(self._blank)
 
+    def __setstate__(self, state: Mapping[str, Any]) -> None:
+        """Restore a pickled model. Those up to 2fab5f2 lack some attributes."""
+        defaults = {"_has_closed_form": False, "consensus": None, "_consensus_with_others": None}
+        vars(self).update({**defaults, **state})
+
     @property
     def scales_target(self) -> bool:
         """True if the regression targets are standardised before the estimator trains on them."""
