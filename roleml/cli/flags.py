@@ -9,14 +9,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from roleml.cli.parsing import Parser  # released under this path
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.core.builders.value_types import Field
-
-__all__ = ["Parser", "add_flags", "given_data", "given_flags"]
 
 #: the flags that differ from their option's name, which has been an abbreviation in a release
 _OTHER_FLAGS = {"valid": "--valid-ranges"}

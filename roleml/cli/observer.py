@@ -67,7 +67,7 @@ def observing(
 def under_name[T](name: str, connect: Callable[[str], T]) -> T:
     """Connect as ``name``, or as a session of it if the name is in use. Call `check_owner` next.
 
-    The name itself comes first, since actors of earlier versions do not know sessions.
+    The name itself comes first, since only a session needs a question to the name's owner.
     """
     try:
         return connect(name)

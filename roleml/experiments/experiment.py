@@ -418,7 +418,7 @@ class Experiment:
     @property
     def stack(self) -> int:
         """The number of clients' models that each process may train as one computation."""
-        return self.batch  # a subclass may override the old name
+        return self._options.stack
 
     @property
     def batch(self) -> int:

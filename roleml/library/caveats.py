@@ -216,8 +216,7 @@ _TEXTS = {
         "'epochs'"
     ),
     CaveatKind.SEASONAL_NOT_MEASURED: (
-        "the result has no seasonal baseline, since a site did not measure it; older sites cannot, so "
-        "install RoleML 1.3.0 or later on all of them"
+        "the result has no seasonal baseline, since a site did not measure it"
     ),
     CaveatKind.MANY_FALSE_ALARMS: (
         "the threshold flags far more test samples than it aims at. Unless they are unmarked anomalies, "
@@ -225,8 +224,7 @@ _TEXTS = {
         "drift, or set a higher 'threshold' for predictions"
     ),
     CaveatKind.FLAGS_NOT_MEASURED: (
-        "the share of false alarms is unknown, since a site did not count its flags; older sites cannot, so "
-        "install RoleML 1.3.0 or later on all of them"
+        "the share of false alarms is unknown, since a site did not count its flags"
     ),
     CaveatKind.FLAGS_NEED_SECURE_SUM: (
         "the share of false alarms is unknown, since a count of flags would reveal a site's threshold; to "

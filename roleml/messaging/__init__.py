@@ -11,5 +11,5 @@
   `shared/accounting/scopes.py`. On RabbitMQ, the header `cost` carries them.
 - `link.py` connects a simulation's workers to the embedded broker, and `lines.py` connects workers on other
   machines.
-- `compat.py` orders the calls to a callee of 1.0.0 or earlier.
+- `task_order.py` orders the calls to a callee that names no incarnation.
 """

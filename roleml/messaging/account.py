@@ -59,7 +59,7 @@ def sent_bytes(content: Any, body: Body) -> int:
 
 
 def received_bytes(note: Note | None, body: Body) -> int:
-    """Return the payload size of a message without decoding it. An earlier release sends no note."""
+    """Return the payload size of a message without decoding it. The protocol lets a sender omit the note."""
     if note is None:
         return body.buffer_bytes
     if 0 <= note.nbytes <= NUMBER_BYTES * body.nbytes:  # a small number is shorter when it is encoded

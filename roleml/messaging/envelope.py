@@ -62,7 +62,7 @@ class Answer(Enum):
 
 
 class Remarked(NamedTuple):
-    """The content of an answer, with a short text beside it that actors of earlier releases ignore."""
+    """The content of an answer, with a short text beside it that other implementations may ignore."""
 
     value: Any
     remark: str

@@ -19,7 +19,6 @@ from roleml.messaging.account import Account, received_bytes, sent_bytes
 from roleml.messaging.budget import COUNTED_FROM_BYTES, DecodeEachTime, SpilledBody, within_budget
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.codec import Body, Codec
-from roleml.messaging.compat import wait_for_old_callee
 from roleml.messaging.disabled import ForkedTransport
 from roleml.messaging.envelope import (
     IN_SERVICE,
@@ -47,6 +46,7 @@ from roleml.messaging.requests import Pending, Requests
 from roleml.messaging.server import Request, Server
 from roleml.messaging.signing import Seals, SigningCodec
 from roleml.messaging.stats import MessageStats
+from roleml.messaging.task_order import wait_until_accepted
 from roleml.messaging.tracing import Tracing
 from roleml.messaging.transport import Absence, Presence, Transport
 from roleml.shared.accounting.notes import OBSERVING, Note
@@ -366,7 +366,7 @@ class Mailbox:
             task = self._requests.kept(source, target) if kind is Kind.SERVICE else None
             if task is not None and not self._peers.names_its_incarnation(target[0]):
                 ask = partial(self.probe, target[0], [target[1]])
-                wait_for_old_callee(task, ask)
+                wait_until_accepted(task, ask)
             pending = self._requests.new(kind, source, target, channel, key)
             pending.identifies = addressee is not None
             pendings.append(pending)
@@ -593,7 +593,7 @@ class Mailbox:
         return pending
 
     def probe_role(self, role: Address) -> Pending:
-        """Work like `probe` for one role. Unless that is of an earlier release, the answer has its mark."""
+        """Work like `probe` for one role. The answer has its mark, if its actor supports marks."""
         (pending,) = self.post(Kind.CONTROL, (self.name, ""), [role], IN_SERVICE, [role[1]], addressee=0)
         return pending
 

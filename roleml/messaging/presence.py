@@ -4,9 +4,9 @@ An *incarnation* is one process of an actor, from its start to its end. Controls
 incarnation of their sender, and the transport names the one that has ended. Subscriptions and answered
 controls refer to an `Incarnation`, so news about another one does not affect them.
 
-Actors of 1.0.0 and earlier name none in their messages. Their incarnations have an empty id, and all news
-about such an actor counts for its current incarnation. Such an actor recognises a restarted subscriber by a
-number from the clock.
+The protocol lets an actor name none in its messages. Its incarnations then have an empty id, and all news
+about it counts for its current incarnation. Such an actor recognises a restarted subscriber by a number from
+the clock.
 
 The log shows each change of a record at the level DEBUG. News has these effects:
 
@@ -128,7 +128,7 @@ class Peers:
         return sender
 
     def names_its_incarnation(self, actor: str) -> bool:
-        """Return True if the running process of an actor is known to be of a release after 1.0.0."""
+        """Return True if the running process of an actor is known to name its incarnation."""
         peer = self.actors.get(actor)
         current = None if peer is None else peer.current
         return current is not None and current.end is None and bool(current.id)

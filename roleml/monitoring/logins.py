@@ -34,7 +34,7 @@ class OwnUsers(NamedTuple):
     """The actors that connect as their own broker user, and so may verify the sender of each message."""
 
     verifying: Collection[str] = ()
-    #: actors whose connections do not tell whether they verify, such as those of RoleML 1.3.0
+    #: actors whose connections do not tell whether they verify, such as other implementations
     unknown: Collection[str] = ()
 
 

@@ -18,11 +18,7 @@ def awaited_tasks(reports: Mapping[str, Mapping[str, Any]]) -> Counter[str]:
     """Return the number of tasks that the reporting actors wait for, by ``actor/role``."""
     awaited: Counter[str] = Counter()
     for report in reports.values():
-        if "awaited_tasks" in report:
-            awaited.update(report["awaited_tasks"])
-        else:  # up to 1.4.0, a report has only the oldest calls
-            calls = report.get("waiting_for", ())
-            awaited.update(call["target"].partition(".")[0] for call in calls if call["kind"] == "task")
+        awaited.update(report.get("awaited_tasks", {}))
     return awaited
 
 

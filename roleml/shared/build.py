@@ -39,9 +39,9 @@ def build_id(package: Path = _PACKAGE) -> str:
 
 @cache
 def version_with_commit(package: Path = _PACKAGE) -> str:
-    """Return RoleML's version with its Git commit, such as `1.0.0+gabc1234`.
+    """Return RoleML's version with its Git commit, such as `2.0.0+gabc1234`.
 
-    A copy whose commit is unknown has its `build_id` instead, as in `1.0.0+build.1a2b3c4d`.
+    A copy whose commit is unknown has its `build_id` instead, as in `2.0.0+build.1a2b3c4d`.
     """
     if "+" in roleml.__version__:  # `make release` has added the commit
         return roleml.__version__

@@ -48,8 +48,6 @@ class RuntimeCLI(Runnable):
         #: the lines to read instead of standard input
         self.lines: Iterable[str] | None = None
         self.ends_at_failure = False
-        #: whether a line that is not a valid command is only reported, and does not count as a failure
-        self.skips_mistyped = False
         self.failure: Exception | None = None
         #: called at the end of the input
         self.on_eof: Callable[[], Any] = lambda: None
@@ -189,8 +187,7 @@ class RuntimeCLI(Runnable):
             try:
                 self.execute(line)
             except Exception as e:  # noqa: BLE001  # the user may correct it with the next command
-                if not (self.skips_mistyped and isinstance(e, CommandLineError)):
-                    self.failure = e
+                self.failure = e
                 shown = f"{type(e).__name__}: {e}" if isinstance(e, RoleMLError | OSError) else repr(e)
                 text = str(e) if isinstance(e, CommandLineError) else with_frames(f"[error] {shown}", e)
                 print(printable(text, indent=""), file=sys.stderr)

@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from roleml.messaging.compat import wait_for_old_callee
 from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.presence import Incarnation
 from roleml.messaging.requests import Pending
+from roleml.messaging.task_order import wait_until_accepted
 
 
 def answer(incarnation: str | None, roles: list[str]) -> Pending:
@@ -28,5 +28,5 @@ def answer(incarnation: str | None, roles: list[str]) -> Pending:
 )
 def test_it_waits_while_an_old_callee_in_service_has_not_accepted_the_task(incarnation, roles, waits):
     task = Mock(**{"wait.side_effect": [False, False, True]})
-    wait_for_old_callee(task, lambda: answer(incarnation, roles))
+    wait_until_accepted(task, lambda: answer(incarnation, roles))
     assert task.wait.call_count == waits

@@ -39,7 +39,7 @@ MODULES = [
     "roleml.library.secure.client",
     "roleml.library.secure.identity",
     "roleml.library.secure.role",
-    "roleml.library.trainers.compat",
+    "roleml.library.trainers.own_train",
     "roleml.library.trainers.local_training",
     "roleml.library.trainers.summing",
     "roleml.messaging.rabbitmq.transport",

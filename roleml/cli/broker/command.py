@@ -5,9 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from roleml.cli.broker import forget, load, provision, updown
-from roleml.cli.broker.provision import run  # released under this path
-
-__all__ = ["register", "run"]
 
 
 def register(commands: Any) -> None:

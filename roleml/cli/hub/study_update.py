@@ -279,7 +279,7 @@ def _steps_about_users(folder: Path, before: HubSettings, members: Membership) -
 
 
 def _warn_about_strangers(rules: dict[str, Any], members: Membership) -> None:
-    """Warn if the study's rules trust somebody who is not a user, such as one whom 1.0.0 has removed."""
+    """Warn if the study's rules trust somebody who is not a user."""
     strangers = sorted(set(rules.get("trusts") or ()) - {*members.users, *members.admins})
     if strangers:
         _warn(

@@ -18,7 +18,6 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 from prometheus_client.samples import Sample
 
-from roleml.cli.observer import is_default_name
 from roleml.core.actor.handler_stats import BUCKETS_S
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.monitoring.problems import (
@@ -151,13 +150,10 @@ def _of_the_broker(survey: Survey) -> Iterator[Metric]:
         "Dead-lettered tasks, each of which killed the actor three times.",
         labels=["actor"],
     )
-    earlier_name = GaugeMetricFamily(
-        "roleml_tasks_set_aside", "The earlier name of roleml_tasks_dead_lettered.", labels=["actor"]
-    )
     for name, sight in survey.actors.items():
         online.add_metric([name], sight.presence in ("online", "connected"))
         if survey.without_queues is None:
-            numbers = [(family, [name], sight.dead_lettered) for family in (aside, earlier_name)]
+            numbers = [(aside, [name], sight.dead_lettered)]
             for role, backlog in sight.backlogs.items():
                 numbers += [
                     (waiting, [name, role, "service"], backlog.services),
@@ -180,7 +176,7 @@ def _of_the_broker(survey: Survey) -> Iterator[Metric]:
     )
     for target, number in survey.unawaited.items():
         unawaited.add_metric(target.split("/"), number)
-    yield from (online, waiting, unawaited, running, aside, earlier_name, alarm)
+    yield from (online, waiting, unawaited, running, aside, alarm)
 
 
 def _of_actors(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
@@ -213,8 +209,7 @@ def _of_actors(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
         messages.add_metric([name], report["sent"]["messages"])
         nbytes.add_metric([name], report["sent"]["nbytes"])
         for target, number in report["links"].items():
-            if not is_default_name(target):  # actors of earlier versions count these
-                links.add_metric([name, target], number)
+            links.add_metric([name, target], number)
         for call in report["calls"]:
             calls.add_metric([name, call["role"], call["target"], call["channel"]], call["number"])
         unanswered.add_metric([name], report["waiting"])

@@ -97,8 +97,6 @@ def run_status(arguments: argparse.Namespace) -> int:
         return _print_hub(overview, arguments, arguments.broker)
     if arguments.json:
         actors = asdict(survey)["actors"]
-        for actor in actors.values():
-            actor["set_aside"] = actor["dead_lettered"]  # its earlier name
         if overview is not None:
             actors[HUB] |= asdict(overview)
         print(strict_json(actors, indent=2))

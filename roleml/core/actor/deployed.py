@@ -24,8 +24,8 @@ class DeploymentState(TypedDict):
     saved: list[str]
     #: True if this process has received a part of its deployment from the caller
     is_deployed: bool
-    #: by relationship and `actor/role`: True if the caller has added that member. None if unknown.
-    members: dict[str, dict[str, bool]] | None
+    #: by relationship and `actor/role`: True if the caller has added that member
+    members: dict[str, dict[str, bool]]
 
 
 def fingerprint(spec: object) -> str:

@@ -34,7 +34,7 @@ POSSIBLE_GAP = Gap(0, Certainty.UNKNOWN)
 
 
 class Receipt(NamedTuple):
-    """The details of a source's answer to a subscription. Sources of earlier releases send none."""
+    """The details of a source's answer to a subscription. The protocol lets a source omit them."""
 
     stream: int = 0
     #: the number of the last inlet with which the same actor has subscribed to this stream, or 0

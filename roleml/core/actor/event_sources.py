@@ -300,7 +300,7 @@ class EventSources:
     def drop_ended(self, actor: str, *, is_down: bool) -> None:
         """Remove the subscriptions of an actor's incarnations that have ended.
 
-        The processes of a 1.0.0 actor cannot be told apart, so its subscriptions last until it `is_down`.
+        If an actor names no incarnations, its subscriptions last until it `is_down`.
         """
         for source in self._all():
             with source.order:

@@ -510,7 +510,7 @@ class Events:
     def discontinue(self, request: Request) -> None:
         """End the subscriptions to a channel of the sender, because its role has ended.
 
-        The request's key is the number of the last event, except from a 1.0.0 source.
+        The request's key is the number of the last event. The protocol lets a source omit it.
         """
         inlet = self._inlets.find(ChannelID(RoleInstanceID(*request.source), request.content))
         if inlet is None:

@@ -1,7 +1,7 @@
 """Payloads that a role's actor keeps for a later task, so that the caller need not send them twice.
 
-1. With the control `KEEP`, a caller asks for one payload of its calls of a task to be kept. An actor of an
-   earlier release refuses this, and so never gets a reference.
+1. With the control `KEEP`, a caller asks for one payload of its calls of a task to be kept. Another
+   implementation may refuse this, and then never gets a reference.
 2. A later task of that caller has a `PayloadReference` in place of the same value. If the role names its
    `callers`, each of them may send that task, as an aggregator does after its server's test.
 3. The actor puts the value back before the role sees the message. If it no longer has the value, it refuses
@@ -35,7 +35,7 @@ MOST_SLOTS = 32
 @register_dataclass
 @dataclass(frozen=True)
 class PayloadReference:
-    """The name and the hash of a payload. An earlier release cannot decode this class, and runs no task."""
+    """The name and the hash of a payload. An actor that cannot decode this class runs no task."""
 
     name: str
     digest: str

@@ -160,7 +160,7 @@ def counting(role: Role) -> Iterator[Reading]:
 def restore_caused_bytes(role: Role, callee: tuple[str, str], nbytes: int, update_bytes: int) -> None:
     """Count the bytes that a callee's answer says it has caused, as far as the account has not seen them.
 
-    That is so if the answer comes from a checkpoint, or from an actor of an earlier release. The callee
+    That is so if the answer comes from a checkpoint, or from an actor that sends no costs. The callee
     gets both numbers from `counting`. Call this before you ask the same callee again.
     """
     scope = current_scope.get()

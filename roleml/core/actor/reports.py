@@ -322,7 +322,7 @@ _FIELDS = {
     "redelivered": _number,
     "last_failure": _or_none(_record(where=_text, type=_text, text=_text, ago_s=_number)),
 }
-#: The fields that actors of earlier versions do not send.
+#: The fields that another implementation may omit.
 _OPTIONAL = {
     "build": _text,
     "implementation": _text,  # of an actor that is not RoleML; its version is that of the protocol

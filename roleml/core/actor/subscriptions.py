@@ -180,7 +180,7 @@ class Position:
         """
         with self._lock:
             was_in_doubt, self._is_in_doubt = self._is_in_doubt, False
-            # All streams of an earlier release have the number 0.
+            # A source that does not number its streams has only the stream 0.
             is_same_stream = stream == self.stream and (stream != 0 or emitted >= last_before)
             if self._is_accepted and is_same_stream:
                 return self._resume_at(emitted, unsent) if was_in_doubt or had_outage else Gap()
@@ -295,7 +295,7 @@ class Inlets:
     def __init__(self, lock: threading.Lock) -> None:
         self._lock = lock
         self._by_actor: dict[str, dict[tuple[Address, str], Inlet]] = {}
-        #: the time, because a 1.0.0 source recognises a restarted subscriber by its higher numbers
+        #: the time, because a source that ignores incarnations recognises a restart by the higher numbers
         self._first_number = self._next_number = time.time_ns()
 
     def has_issued(self, number: int) -> bool:

@@ -66,7 +66,7 @@ class ValueVersion(PayloadVersion):
         self.entries.clear()  # the request lives as long as its handler, and they may be a whole value
         try:
             return as_message(Codec().decode(body)), body
-        except (DecodeError, TypeError) as error:  # its sender would take a DecodeError for an old release
+        except (DecodeError, TypeError) as error:  # after a DecodeError, its sender would send no changes
             raise CallerError(f"{role.id} cannot read the published value: {error}") from None
 
     def rebuild(self, kept: Body | None) -> Body | None:

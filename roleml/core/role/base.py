@@ -416,10 +416,15 @@ class Role:
             ChannelNotFoundError: the target role has no such event.
             HandlerError: the actor or role of the source does not exist or is not open.
         """
-        options: dict[str, Any] = {"conditions": conditions, "mode": mode}
-        if one_at_a_time:  # a host that was written for an earlier release lacks this argument
-            options["one_at_a_time"] = True
-        self.base.subscribe(self._name, target, channel_name, handler, **options)
+        self.base.subscribe(
+            self._name,
+            target,
+            channel_name,
+            handler,
+            conditions=conditions,
+            mode=mode,
+            one_at_a_time=one_at_a_time,
+        )
 
     def unsubscribe(self, target: RoleInstanceID, channel_name: str) -> None:
         """End the subscription to that event, regardless of its handler.

@@ -215,7 +215,6 @@ def expanding[Handler: Callable[..., Any]](
         if len(given) == 4 and not keywords:
             self, caller, args, payloads = given
             if isinstance(args, Mapping) and isinstance(payloads, Mapping):
-                # Found through the class, since this code is pickled for actors of earlier releases too.
                 are_values = getattr(type(self), ARE_VALUES, None)
                 if are_values is not None and are_values(self, method, args, payloads):
                     return method(*given)

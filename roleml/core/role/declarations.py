@@ -80,7 +80,7 @@ class Declarations:
         self.plugin_attributes = {kind: names for kind, names in self._plugins.items() if names}
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle an empty cache. A class that is sent by value may go to an actor of an earlier release."""
+        """Pickle an empty cache. Whoever receives a class by value reads its declarations anew."""
         return tuple, ()
 
     def of(self, attribute: str) -> HandlerDeclaration:

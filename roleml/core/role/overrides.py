@@ -62,7 +62,7 @@ def takes_entries(override: Method, parents: Sequence[Method]) -> bool:
 def _only_adds_parameters(own: Mapping[str, inspect.Parameter], inherited: Set[str]) -> bool:
     """Return True if an override keeps all inherited parameters, and these outnumber its new required ones.
 
-    With fewer, as in `(weights, extra)` over `(weights)`, it may be a released program that takes the dicts.
+    With fewer, as in `(weights, extra)` over `(weights)`, it may be meant to take the two dicts.
     """
     keeps_all = _OPTIONS in own or inherited <= own.keys()
     kept = own.keys() & inherited

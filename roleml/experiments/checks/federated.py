@@ -19,7 +19,6 @@ from roleml.library.federated.aggregator import (
     CollectiveAggregator,
     WeightedCollectiveAggregator,
 )
-from roleml.library.federated.compat import mode_warning
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.mergers.robust import (
@@ -31,7 +30,7 @@ from roleml.library.mergers.robust import (
 from roleml.library.rounds.clients.participation import Participation
 from roleml.library.rounds.clients.presence import CLIENT
 from roleml.library.rounds.coordinating import BaseCoordinator
-from roleml.library.rounds.metrics import CLIENTS, mode_of, plain_name
+from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.library.rounds.schedules import Schedule
 from roleml.library.rounds.sums.merger_rules import conflict_with_steps, sparse_update_warning
 from roleml.library.scoring.tally import SCORES
@@ -303,10 +302,6 @@ class _CoordinatorCheck:
                 self._error(self._coordinator, text, "evaluate_every")
                 return
         metric = coordinator.goal.metric
-        if metric is not None and mode_of(metric) is None and self._coordinator.options.get("mode") is None:
-            self._check.warn(
-                (*self._coordinator.path, "options", "metric"), mode_warning(metric), Code.ROUNDS
-            )
         if metric is None or metric.startswith(CLIENTS):
             return
         if coordinator.algorithm.partial is True:

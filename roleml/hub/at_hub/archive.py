@@ -31,7 +31,7 @@ class Archive:
     def find(self, number: int) -> Ticket | None:
         """Return the ticket of an old run, or None if there is no such run.
 
-        Earlier releases have discarded old tickets. The record still tells their owners and their states.
+        If the ticket's file is missing, the record still tells the run's owner and its state.
         """
         file = self._file(number)
         try:

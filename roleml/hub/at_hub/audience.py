@@ -21,7 +21,7 @@ _DURATION = re.compile(r" for \d.*")
 
 
 class SiteAudience:
-    """The last orders of each site whose release takes notices."""
+    """The last orders of each site."""
 
     def __init__(self) -> None:
         self._sent: dict[str, Orders] = {}
@@ -37,8 +37,7 @@ class SiteAudience:
         self.forget(name)
         if not told.key:
             current = replace(current, keys=None)
-        if told.revision is not None:
-            current = self._sent[name] = replace(current, revision=_new_revision())
+        current = self._sent[name] = replace(current, revision=_new_revision())
         if known is not None and known.revision == told.revision:
             return encode_changes(known, current)
         if told.keys_seen == key_fingerprint:
@@ -67,7 +66,7 @@ class SiteAudience:
         return outdated
 
     def take_if_unnotified(self, name: str) -> bool:
-        """Return True if a site takes notices, but only once until it checks in."""
+        """Return True if a site has had orders, but only once until it checks in again."""
         if name not in self._sent or name in self._notified:
             return False
         self._notified.add(name)

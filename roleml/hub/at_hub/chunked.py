@@ -10,7 +10,7 @@ _INDEX = b"roleml chunks: "
 
 
 class Chunked:
-    """A `Place` that splits large values. Earlier versions can read the others, which stay as they are."""
+    """A `Place` that splits large values. The others are stored as they are."""
 
     def __init__(self, place: Place, chunk_bytes: int = MOST_BYTES) -> None:
         self._place = place

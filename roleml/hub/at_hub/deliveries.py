@@ -109,8 +109,8 @@ class Deliveries:
         file = self._submission_file(ticket.number)
         if not exists(file):
             raise ValueError(
-                "the hub no longer has its submission, which sites need to judge the model; hubs before "
-                "RoleML 1.2.0 deleted it with each replaced model. Submit the run again"
+                "the hub no longer has its submission, which sites need to judge the model; submit the run "
+                "again"
             )
         try:
             self._copy_model(ticket, file.read_bytes(), results, time)
@@ -240,16 +240,16 @@ class Deliveries:
             with suppress(OSError):  # each site repeats its receipt when it checks in
                 delivery.receipts.write()
 
-    def record_receipts(self, name: str, told: CheckIn, last_used: Mapping[str, str]) -> dict[str, str]:
+    def record_receipts(self, name: str, told: CheckIn) -> dict[str, str]:
         """Take the receipts in a site's check-in, and end its turn unless it still downloads.
 
-        `last_used` and the result are like `SiteHistory.models`. The result has only the models that the
-        receipts tell about, and an empty text for one that the site lacks.
+        The result is like `SiteHistory.models`. It has only the models that the receipts tell about, and an
+        empty text for one that the site lacks.
         """
         used = {}
         for delivery in self._offered:
             model = _model_path(delivery.offer)
-            if delivery.record_receipt(name, told, last_used.get(model)):
+            if delivery.record_receipt(name, told):
                 self._recounted.add(delivery.offer.number)
             receipt = delivery.receipts.get(name)
             if (
@@ -311,9 +311,7 @@ class Deliveries:
         offer = next((each for each in self.offers_for(name) or () if each.key == key), None)
         if offer is None or file not in offer.files or not self._turns.request(name, now):
             return None
-        delivery = next(each for each in self._offered if each.offer is offer)
-        delivery.downloaders.add(name)
-        return delivery
+        return next(each for each in self._offered if each.offer is offer)
 
     def call_waiting_sites(self, now: float) -> list[str]:
         """Return the sites whose turn to download has come, and which need a notice."""

@@ -85,7 +85,7 @@ class Replacement:
             if receipt is not None and receipt.state == STORED:
                 # A site that gets a later offer with this name no longer updates the receipt.
                 key = self._histories.of(site).models.get(self._path) or receipt.in_use
-                if key != "":  # None stands for a 1.1.0 site that cannot return to the model
+                if key != "":  # a stored receipt has None if the site uses an unknown model
                     users["it" if key == compared.key else "another"] += 1
         if users["another"] <= users["it"]:
             return None

@@ -182,7 +182,7 @@ def fetch(
     """Download a run, by default to `runs/hub-NUMBER-NAME`, read it, and write its report.
 
     The run may be there already. `say` shows the progress of a slow download.
-    `notes` and `caveats` are the submitter's, which a hub of an earlier release does not keep.
+    `notes` and `caveats` are the submitter's, which the hub lacks if it was offline at the submission.
 
     Raises:
         CommandError: the run has no files, or the folder has something else.

@@ -14,7 +14,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.notes import Line
 from roleml.shared.usage import CommandError
 
-#: the start of a note at the hub that has a caveat as JSON; earlier releases skip such a note
+#: the start of a note at the hub that has a caveat as JSON
 _CAVEAT = "caveat: "
 
 
@@ -46,8 +46,8 @@ class ShownNotes:
             return
         try:
             client.ask("set-notes", number=number, notes=notes)
-        except CommandError, MsgConnectionError:  # the run is queued all the same
-            self._show("the hub has not stored the notes above: it is offline, or needs RoleML 1.0.0")
+        except (CommandError, MsgConnectionError) as error:  # the run is queued all the same
+            self._show(f"the hub has not stored the notes above: {error}")
 
 
 def _as_notes(caveat: Caveat) -> list[str]:

@@ -109,7 +109,7 @@ class Receipt:
     #: the cause of a refusal or a failure
     reason: str = ""
     #: the `Offer.key` of the model with which the site predicts under this name, or an empty text if it has
-    #: no such model. A 1.1.0 site does not tell it
+    #: no such model. None if that is unknown
     in_use: str | None = None
 
 

@@ -23,8 +23,7 @@ def encode_changes(known: Orders, current: Orders) -> Orders:
             if before.candidates is not run.candidates:
                 changes.candidates[run.token] = sorted({*before.candidates} ^ {*run.candidates})
             if not is_same_assignment(replace(before, candidates=run.candidates), run):
-                # Earlier releases would take the list of a resent run as it is, but get none with `hosts`.
-                runs.append(replace(run, candidates=None) if run.hosts else run)
+                runs.append(replace(run, candidates=None))
                 changes.candidates.setdefault(run.token, [])
         elif before is None or not is_same_assignment(before, run):
             runs.append(run)

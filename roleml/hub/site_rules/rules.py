@@ -25,8 +25,7 @@ from roleml.core.builders.value_types import (
 #: the name of the data that a site gives to all runs
 ANY = "*"
 MIN_COUNT_WITH_KEYS = 5
-#: With this variable under `environment`, a site withholds identifiers. It is not a key of its own, because
-#: a site of an earlier release would refuse an invitation with such a key.
+#: With this variable under `environment`, a site withholds identifiers.
 IDENTIFIERS = "ROLEML_IDENTIFIERS"
 WITHHOLD = "withhold"
 #: The rules of an invitation, as they are written in a site's file.

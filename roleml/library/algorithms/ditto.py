@@ -52,7 +52,7 @@ class Ditto(Algorithm):
 def only_inherits_declaration(algorithm: Algorithm) -> bool:
     """Return True for a subclass of Ditto that does not repeat `has_personal_model`.
 
-    Releases before 1.2.0 let the server's scores choose its round, and such a program keeps its results.
+    The server's scores choose the round of such a subclass.
     """
     declaring = next(cls for cls in type(algorithm).__mro__ if "has_personal_model" in vars(cls))
     return declaring is Ditto and type(algorithm) is not Ditto

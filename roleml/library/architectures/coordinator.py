@@ -184,7 +184,7 @@ class Coordinator(BaseCoordinator):
         A group is a pair of parameters and clients. A group without an answer keeps its model. The
         quorum and the deadline hold for all groups together: see `RoundRunner.train_groups`.
         """
-        options = Coordinator.training_options(self, this.number)  # an earlier subclass may use this name
+        options = self.training_options(this.number)
         sums = self.aggregation._collect_with(self._round_runner, groups, this, options)
         return [total.next_model() for total in sums]
 

@@ -267,7 +267,7 @@ class RoundObserver(PeerObserver):
         }
         common |= {name: value for name, value in limits.items() if value}
         requests: dict[RoleInstanceID, dict[str, Any]] = {peer: dict(common) for peer in trained}
-        # A peer that has failed, or is of an earlier release, names no neighbours and gets only these args.
+        # A peer that has failed names no neighbours and gets only these args.
         graph = {
             peer: set(answer["neighbours"]) for peer, answer in trained.items() if "neighbours" in answer
         }

@@ -83,7 +83,6 @@ class TurnObserver(PeerObserver):
         while self._surplus < len(self.peers.all()) or not this.answers:
             request["alone_s"] = min(ALONE_S, self.__end_s - time.monotonic())
             share, own_schedules = self.__share_of_peer(this, schedules)
-            # earlier peers accept further values only in `start`
             request["start"] = {**request["start"], "schedules": own_schedules, "known_runs": self.__runs}
             messages = {}
             for peer in self.__reports.idle():

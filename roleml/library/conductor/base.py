@@ -368,7 +368,7 @@ class Conductor(Role, Runnable):
                     return
                 is_late = actor in self.__deployment.pending
                 has_deployed = self.__deployment.repeat(actor)
-        except (ConfigError, DeploymentError, RoleInteractionError) as error:  # it may return later
+        except (AbsentError, ConfigError, DeploymentError, RoleInteractionError) as error:  # it may return
             self.logger.warning("cannot deploy the roles of %s: %s", actor, error)
             return
         if has_deployed and is_late:

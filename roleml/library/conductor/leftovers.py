@@ -68,9 +68,3 @@ def warn_of_members(actor: str, relationship: str, members: Iterable[str], op: s
         change = f"call {actor}/actor update-relationship relationship_name={relationship} op={op}"
         text = "relationship %r of %s %s: %s. Use '%s instances=MEMBER', or end the run with 'configure'"
         logger.warning(text, relationship, actor, difference, names, change)
-
-
-def warn_of_unasked(actors: Iterable[str], question: str) -> None:
-    """Name the actors that are too old to answer a question."""
-    if names := some_of(sorted(actors), MOST_NAMES):
-        logger.warning("cannot ask %s %s; update RoleML there", names, question)

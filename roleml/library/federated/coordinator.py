@@ -14,17 +14,17 @@ from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import CallerError
 from roleml.library.algorithms.registry import has_own_travelling
 from roleml.library.declarations import declared
-from roleml.library.federated.compat import AggregateProtocol, guess_mode
+from roleml.library.federated.aggregate_protocol import AggregateProtocol
 from roleml.library.federated.server_roles import ServerRoles
 from roleml.library.models.parameters import views_of
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.clients.deadline import RoundDeadline
-from roleml.library.rounds.clients.participation import require_count_or_share, why_clients_may_be_late
+from roleml.library.rounds.clients.participation import require_count_or_share, sizes, why_clients_may_be_late
 from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.clients.rotation import Rotation
-from roleml.library.rounds.metrics import Mode, mode_of
+from roleml.library.rounds.metrics import Mode
 from roleml.library.rounds.results.stopping import Goal, Progress
-from roleml.library.rounds.round import Round, sizes
+from roleml.library.rounds.round import Round
 from roleml.library.rounds.schedules import Schedule, ScheduledNumber
 from roleml.library.rounds.selection import release_dropouts
 from roleml.library.rounds.server_downloads import CompressingCoordinator, downloads_for
@@ -155,12 +155,10 @@ class FLCoordinator(CompressingCoordinator):
         self.__is_initialised = True
         self.__roles = ServerRoles(self)
         self.__older_protocol: AggregateProtocol | None = None
-        pool = ClientPool(self, adapt=self.__roles.with_tied)
+        pool = ClientPool(self)
         merging = Aggregation(
             self, pool, algorithm=algorithm, updates=updates, late_answers=bool(late_weight)
         )
-        if not mode and metric is not None and mode_of(metric) is None:
-            mode = guess_mode(metric)
         goal = Goal(metric, patience, target, max_seconds, max_bytes, mode, validate_every)
         super().__init__(
             merging, goal, rounds, evaluate_every, scores, test_at_clients, wait_for_lost, baselines
@@ -259,9 +257,9 @@ class FLCoordinator(CompressingCoordinator):
         runner = self._round_runner
         waits_for_all = not self.deadline.limited and this.enough >= this.cohort.wanted
         if waits_for_all:
-            self.__roles.versions.timeout_s = None
+            self.__roles.client_tasks.timeout_s = None
         else:
-            self.__roles.versions.timeout_s = FIRST_CONTACT_S
+            self.__roles.client_tasks.timeout_s = FIRST_CONTACT_S
         with runner.new_quorum(total, self.late_weight).waiting() as quorum:
             quorum.replan = partial(self.__replan, this)
             select = partial(runner.select, self.__roles.select, quorum)
@@ -380,7 +378,7 @@ class FLCoordinator(CompressingCoordinator):
 
     def _forget_former_clients(self) -> None:
         super()._forget_former_clients()
-        self.__roles.versions.keep_only(self._clients.all())
+        self.__roles.client_tasks.keep_only(self._clients.all())
 
     def _before_rounds(self) -> None:
         self.__roles.ask()

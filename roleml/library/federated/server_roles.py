@@ -8,9 +8,7 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import CallerError, ChannelNotFoundError
-from roleml.core.role.types import Message
-from roleml.library.algorithms import Algorithm
-from roleml.library.federated.client_versions import ClientVersions
+from roleml.library.federated.client_tasks import ClientTasks
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.selection import select_among_members
 from roleml.library.trainers.current_client import round_hint
@@ -34,12 +32,12 @@ class ServerRoles:
         self._accepted: dict[str, Collection[str] | None] = {}
         #: why only the aggregator's task `aggregate` can be used; None if it merges models one by one
         self._only_aggregate: str | None = None
-        self.versions = ClientVersions(role)
+        self.client_tasks = ClientTasks(role)
 
     def ask(self) -> None:
         """Find out which arguments the selector, configurator and aggregator accept, before a run."""
         self._only_aggregate = None
-        self.versions = ClientVersions(self.role)
+        self.client_tasks = ClientTasks(self.role)
         for target, channel in (
             (SELECTOR, "select-client"),
             (CONFIGURATOR, "configure"),
@@ -80,18 +78,10 @@ class ServerRoles:
         """Return why a round with these clients needs the task `aggregate`; None if it does not."""
         if self._only_aggregate is not None:
             return self._only_aggregate
-        client = self.versions.first_without_train2(clients)
+        client = self.client_tasks.first_without_train2(clients)
         if client is None:
             return None
         return f"{client} has no task 'train2'"
-
-    def with_tied(self, messages: Mapping[RoleInstanceID, Message]) -> Mapping[RoleInstanceID, Message]:
-        """Return messages with a model as the clients understand them: see `ClientVersions.with_tied`."""
-        role: Any = self.role
-        tied = [name for name, kind in Algorithm.entries.of(role.algorithm).kinds.items() if kind == "tied"]
-        if not tied or not all("update" in message.payloads for message in messages.values()):
-            return messages
-        return self.versions.with_tied(messages, role.model(), tied)
 
     def selects_by(self, argument: str) -> bool:
         """Tell whether the selector has an argument."""

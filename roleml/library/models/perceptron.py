@@ -3,7 +3,7 @@
 They equal those of scikit-learn's perceptrons, whose import would double a small device's time and memory.
 
 On a small batch, the number of calls to NumPy decides the time. But a faster formula must round in the same
-way, since a run must give the results of earlier releases, bit for bit.
+way, since a run must give the results of stored runs, bit for bit.
 """
 
 from __future__ import annotations

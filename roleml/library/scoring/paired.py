@@ -20,8 +20,6 @@ from roleml.shared.intervals import of_mean
 _PREFIX = "paired."
 _METRICS = ("accuracy", "mae", "reconstruction error")
 _LENGTH = 7
-#: stands for no samples, since a hub of 1.2.0 divides by their total. It vanishes beside any other count.
-_NO_SAMPLES = 2.0**-70
 
 
 def paired_terms(metric: str, new: Array, in_use: Array, groups: Array | None) -> dict[str, Array]:
@@ -44,9 +42,7 @@ def paired_terms(metric: str, new: Array, in_use: Array, groups: Array | None) -
 
 def terms_without_samples(metric: str) -> dict[str, Array]:
     """Return the term of a client that has nothing to compare. A secure sum needs one from each client."""
-    term = np.zeros(_LENGTH)
-    term[0] = _NO_SAMPLES
-    return {_PREFIX + metric: term}
+    return {_PREFIX + metric: np.zeros(_LENGTH)}
 
 
 def has_samples(terms: Mapping[str, Array]) -> bool:

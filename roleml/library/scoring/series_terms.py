@@ -1,7 +1,7 @@
 """The sums behind a forecast's seasonal baseline, and behind the share of samples that are flagged.
 
-They travel beside a tally, since a server of 1.2.0 rejects tables that it does not know. No term has a lag or
-a threshold. A score exists only if each client of the test has sent its terms.
+They travel beside a tally. No term has a lag or a threshold. A score exists only if each client of the test
+has sent its terms.
 """
 
 from __future__ import annotations

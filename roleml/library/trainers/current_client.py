@@ -44,8 +44,8 @@ class Client(NamedTuple):
         number = current_round()
         if number is None:
             raise RuntimeError(
-                "the round is unknown here; only 'fit' and a script's loop get it. The hub must have "
-                "RoleML 1.0.0 or later, and a coordinator of your own must send its 'training_options'"
+                "the round is unknown here; only 'fit' and a script's loop get it. A coordinator of your own "
+                "must send its 'training_options'"
             )
         return number
 

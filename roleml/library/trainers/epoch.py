@@ -16,9 +16,9 @@ from roleml.library.data.generic.counting import count_samples
 from roleml.library.data.generic.views import DatasetViewFactory
 from roleml.library.declarations import declared
 from roleml.library.secure.role import HeldTerms
-from roleml.library.trainers.compat import answer_with_own_train
 from roleml.library.trainers.local_training import LocalTrainer, Request, drop_unused_gradients
 from roleml.library.trainers.memory import Memory
+from roleml.library.trainers.own_train import answer_with_own_train
 from roleml.library.trainers.personalization import Personalization
 from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.trainers.saved_state import restore_shuffling, shuffling_states

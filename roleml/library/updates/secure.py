@@ -28,7 +28,7 @@ from roleml.shared.errors import option_error
 #: the least standard deviation of a client's part of the noise, in units
 UNITS_OF_NOISE = 4
 FINER = "give it more 'bits' or a smaller 'limit'"
-#: A server recognises a client's error by these words, which released clients also use.
+#: A server recognises a client's error by these words.
 WIDER = "give 'secure-sum' more 'bits' or a larger 'limit'"
 
 

@@ -43,7 +43,7 @@ USUAL_CHUNKS = 64
 SMALL_CHUNK_BYTES = 64 << 10
 #: Bodies above the first size go to receivers on fast lines in larger chunks. They still pass 256 kbit/s.
 FAST_FROM_BYTES, FAST_CHUNK_BYTES = USUAL_CHUNKS * CHUNK_BYTES, 3 * CHUNK_BYTES
-#: The broker must accept this size: dead letters, whole bodies on a cluster, and chunks of earlier releases.
+#: The broker must accept this size: dead letters, whole bodies on a cluster, and chunks of other programs.
 LARGEST_BYTES = 1 << 20
 #: A download is slow if it is below this rate, 100 Mbit/s, after this time.
 SLOW_BYTES_PER_S, SLOW_AFTER_S = 12.5e6, 0.25

@@ -89,5 +89,5 @@ class Orphans:
 
 
 def _could_leave_queue(transfer: Transfer) -> bool:
-    """Return true if chunks are still in their queue, and their sender has a copy. One of 1.0.0 may not."""
+    """Return true if chunks are still in their queue, and their sender has a copy."""
     return transfer.kept and bool(transfer.tags)

@@ -71,7 +71,7 @@ class _Contact:
     is_reachable: bool = False
     #: true if it has announced itself or sent a control after the last ping, which may still be returned
     is_heard_of: bool = False
-    #: the incarnation that has sent the latest control or answer to one; empty for an earlier release
+    #: the incarnation that has sent the latest control or answer to one; empty if it names none
     speaker: str | None = None
     #: the time of its last answer or chunk
     sign_of_life_s: float | None = None

@@ -76,7 +76,7 @@ logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: The limit for a count in a header. AMQP could not carry the successor of the largest one.
 MOST_COUNT = 2**62
-#: A caller of release 1.0.0 or earlier may have no spare copy. After so many attempts, its chunks are
+#: The protocol lets a caller have no spare copy. After so many attempts, its chunks are
 #: acknowledged all the same, since the task might never arrive.
 MOST_FULL_DOWNLOADS = 2
 

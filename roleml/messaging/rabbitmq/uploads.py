@@ -199,7 +199,7 @@ class Uploads:
 
         def end_upload() -> None:
             served.is_uploading = False
-            if not request.attempt:  # the next request of an earlier release may follow a new loss
+            if not request.attempt:  # without a number, the next request may follow a new loss
                 end_attempt()
 
         key, uses = topology.process_key(receiver), {receiver: kept.uses.get(receiver, 1)}

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from roleml.core.role.exceptions import ChannelNotFoundError
-from roleml.library.federated.compat import Neighbours
+from roleml.library.federated.aggregate_protocol import Neighbours
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.library.scoring.tally import Tally

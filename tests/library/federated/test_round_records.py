@@ -14,7 +14,7 @@ from roleml.core.logs import logged_warnings
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
 from roleml.library.algorithms import Algorithm
-from roleml.library.federated.compat import Merging, SummedMerging
+from roleml.library.federated.aggregate_protocol import Merging, SummedMerging
 from roleml.library.rounds.clients.answers import Answer
 from roleml.library.rounds.results.evaluation import Measuring
 from roleml.library.rounds.round import Round

@@ -1,7 +1,7 @@
 """The sender of a ``LatestValue(..., changes=True)``.
 
 A member gets the patches since its version. If it refuses them, it gets the whole value in the same format.
-If it refuses that too, as an earlier release does, its process gets ordinary messages from then on.
+If it refuses that too, as one without NumPy does, its process gets ordinary messages from then on.
 """
 
 from __future__ import annotations

@@ -1,24 +1,19 @@
 """The meaning of a name in `--set`: an option of the section `federated` or `statistics`, or another key.
 
-A short name such as `window` may fit both. It means what it meant in the first release that could read the
-file, so a new option never takes such a name from a key of the user.
+A short name such as `window` may fit both. It is then rejected, unless it is in `_OWNERS_OF_SHORT_NAMES`.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from roleml.core.logs import warn_once
 from roleml.experiments.short_form.choices.options import form_of, with_part
 from roleml.runs.settings import Setting, SettingError, unset_arguments
 from roleml.runs.settings import settings as settings_in
 from roleml.shared.importing import importing_from
 
-logger = logging.getLogger("roleml.simulation")
-
-#: The options of 1.1.0. Released programs rely on their short names, whatever else a file has. Add none.
+#: These options keep their short names, whatever else a file has. Add none: a user's key would lose its name.
 _OWNERS_OF_SHORT_NAMES = frozenset(
     """
     accumulate algorithm alpha architecture at_least augment baselines batch_size bins by checkpoint classes
@@ -32,14 +27,6 @@ _OWNERS_OF_SHORT_NAMES = frozenset(
     validation wait_for_lost workers
     """.split()
 )
-#: the options that 1.2.0 has added
-_OPTIONS_OF_1_2 = frozenset(
-    """
-    anomalies anomaly_quantile channel_axis horizon reconstruct reread_streams series stride valid window
-    """.split()
-)
-#: the options whose class the generated roles do not name as `type`, so that no release found its arguments
-_WITH_HIDDEN_ARGUMENTS = ("architecture", "epochs", "lr", "optimizer")
 #: the options whose keys come from the data, such as the names of columns, and are not settings
 _KEYED_BY_DATA = ("types", "rename", "valid", "missing", "ranges", "bins", "schema", "division")
 
@@ -53,7 +40,7 @@ def separate_options(
     `sources` are the folders from which the user's classes are imported.
 
     Raises:
-        SettingError: a short name fits an option and another key, both are set, and no release has chosen.
+        SettingError: a short name fits both an option and another key.
     """
     form = form_of(config)
     contested = [name for name in settings if name in form.fields and name not in _OWNERS_OF_SHORT_NAMES]
@@ -77,72 +64,35 @@ def separate_options(
     for name in settings:
         set_inner_key(name, name)
 
-    def changed_config() -> dict[str, Any]:
-        return {**config, form.name: {**config[form.name], **options}}
-
-    def user_keys(name: str) -> list[str]:
-        other_names = [other for other in settings if other != name]
-        return _user_keys_called(name, changed_config(), other_names, sources)
-
-    # The names that can only be options come first, since they may decide the meaning of the others.
-    for name in sorted(contested, key=lambda name: bool(user_keys(name))):
-        paths = user_keys(name)
-        in_full = f"{form.name}.{name}"
-        section = changed_config()[form.name]
-        if not paths:
-            options[name] = remaining.pop(name)
-        elif name in _OPTIONS_OF_1_2 and _is_of_1_2(section) and in_full not in settings:
-            options[name] = remaining.pop(name)
-            others = " or ".join(map(repr, paths))
-            warn_once(
-                logger, f"{name!r} sets {in_full!r}, and not {others}; write the full name that you mean"
-            )
-        elif section.get(name) is not None:
-            raise SettingError(f"{name!r} is ambiguous; write {' or '.join(map(repr, [in_full, *paths]))}")
-        elif len(paths) == 1:
-            set_inner_key(name, paths[0])
+    for name in contested:
+        changed = {**config, form.name: {**config[form.name], **options}}
+        paths = _user_keys_called(name, changed, settings.keys() - {name}, sources)
+        if paths:
+            choices = " or ".join(map(repr, [f"{form.name}.{name}", *paths]))
+            raise SettingError(f"{name!r} is ambiguous; write {choices}")
+        options[name] = remaining.pop(name)
     return options, remaining
 
 
 def _user_keys_called(
-    name: str, config: Mapping[str, Any], other_names: Sequence[str], sources: Sequence[str]
+    name: str, config: Mapping[str, Any], other_names: Collection[str], sources: Sequence[str]
 ) -> list[str]:
     """Return the dotted paths of the user's keys that have the name of the option `name`.
 
-    If the file has neither, these are the unset arguments that the last release without the option found.
+    If the file has none, these are the arguments with that name which its classes have, but it does not set.
     A key that one of the `other_names` in `--set` changes does not count.
     """
     section_name = form_of(config).name
     keys = _settable_keys(config)
     namesakes = [key for key in keys if key.names[-1] == name and key.names != (section_name, name)]
-    if not namesakes and _predates_option(config, name):
+    if not namesakes:
         with importing_from(sources):
-            namesakes = list(unset_arguments(name, [key for key in keys if _shows_arguments(key)]))
+            namesakes = list(unset_arguments(name, keys))
     return [
         ".".join(key.names).removeprefix(f"{section_name}.")
         for key in namesakes
         if not any(map(key.called, other_names))
     ]
-
-
-def _is_of_1_2(section: Mapping[str, Any]) -> bool:
-    """Return True if 1.2.0 is the first release that has all options of a section."""
-    return (
-        bool(section.keys() & _OPTIONS_OF_1_2) and section.keys() <= _OWNERS_OF_SHORT_NAMES | _OPTIONS_OF_1_2
-    )
-
-
-def _predates_option(config: Mapping[str, Any], name: str) -> bool:
-    """Return True if the last release without the option `name` had all options of a configuration."""
-    known = _OWNERS_OF_SHORT_NAMES if name in _OPTIONS_OF_1_2 else _OWNERS_OF_SHORT_NAMES | _OPTIONS_OF_1_2
-    return known.issuperset(config[form_of(config).name])
-
-
-def _shows_arguments(key: Setting) -> bool:
-    """Return False if the releases could not set an omitted argument of the class that a key names."""
-    if key.names == ("federated", "algorithm"):  # without options, the generated roles have only its name
-        return isinstance(key.value, Mapping) and bool(key.value.get("options"))
-    return key.names[:2] not in [("federated", option) for option in _WITH_HIDDEN_ARGUMENTS]
 
 
 def _settable_keys(config: Mapping[str, Any]) -> list[Setting]:

@@ -67,11 +67,8 @@ def evaluation_options(
     has_scores = model.predicts_labels and not options.evaluate
     if decisions.is_for_sites and clients_may_evaluate and has_scores:
         scores += summary_scores(schema, model.wrapper, scores)
-    # the hub of an earlier release would let a metric choose among the rounds of a solver
-    is_solver_on_sites = data.on_sites and model.framework.solves(model.arguments)
-    uses_metric = options.metric or options.patience or options.baselines or options.validate_every > 1
     return {
-        "metric": None if is_solver_on_sites and not uses_metric else metric,
+        "metric": metric,
         "mode": options.metric_mode,
         "patience": options.patience,
         "scores": scores or None,

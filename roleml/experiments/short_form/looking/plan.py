@@ -422,7 +422,7 @@ class Plan(PlanOptions):
 def _reading_at_sites(options: Mapping[str, Any], schema: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options with which each site reads all its data. Raise ValueError if no site could."""
     reading = {key: value for key, value in options.items() if key not in (*DIVISION, *LOG_OPTIONS)}
-    reading |= log_options_in_use(options)  # an earlier site does not know them, even if they are off
+    reading |= log_options_in_use(options)
     reading["schema"] = dict(schema)
     check_valid_ranges(reading.get("valid"))
     is_series = schema.get("window") or schema.get("reconstructs")

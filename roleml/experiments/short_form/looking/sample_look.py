@@ -40,7 +40,7 @@ def format_of_sample(plan: Plan) -> SampleFormat:
         module_arguments = _trial_results(arguments, plan)
         if schema.target_pixels and arguments.get("scale"):
             schema = data.schema_with_target_scale
-    return SampleFormat(schema.for_sites().to_dict(), options, module_arguments)
+    return SampleFormat(schema.to_dict(), options, module_arguments)
 
 
 def format_of_stored_model(plan: Plan) -> SampleFormat | None:

@@ -71,7 +71,7 @@ class Schema:
     reconstructs: bool = False
     #: the axis of a batch whose entries have the `mean` and `std`
     channel_axis: int = 1
-    #: the option of that name, as `canonical_step` returns it. Earlier releases must refuse such a model.
+    #: the option of that name, as `canonical_step` returns it.
     resample: str | float | None = None
 
     @property
@@ -93,13 +93,6 @@ class Schema:
             return ()
         return (self.horizon, len(self.target)) if len(self.target) > 1 else (self.horizon,)
 
-    def for_sites(self) -> Schema:
-        """Return this schema in the form that the sites of all releases read: with a scale for each pixel."""
-        size = self.target_pixels
-        if not size:
-            return self
-        return replace(self, target_mean=[0.0] * size, target_std=[1.0] * size, target_pixels=0)
-
     @cached_property
     def digest(self) -> str:
         """A short hash of the classes, columns and scales.
@@ -119,7 +112,7 @@ class Schema:
         """Serialise the schema to JSON types, as the data option `schema` takes it."""
         content = {**asdict(self), "shape": list(self.shape)}
         for name in ("target_pixels", "conversations", "window", "horizon", "reconstructs", "resample"):
-            if not content[name]:  # earlier releases refuse these keys
+            if not content[name]:  # stored schemas lack these keys, and must compare equal
                 del content[name]
         if self.channel_axis == 1:
             del content["channel_axis"]
@@ -181,7 +174,7 @@ class Schema:
             mean,
             std,
             first.target_pixels,
-            any(each.conversations for each in schemas),  # an earlier release does not recognise them
+            any(each.conversations for each in schemas),
             first.window,
             first.horizon,
             first.reconstructs,

@@ -326,11 +326,6 @@ class Source:
         """Return what a continued run must know about the loading: see `decisions.py`."""
         return {}
 
-    @property
-    def has_sought_stream_end(self) -> bool:
-        """True if the samples rest on a search for the end of their streams."""
-        return False
-
     def prediction_options(self, options: DataOptions) -> DataOptions:
         """Return the options with which new samples are read like these."""
         return options

@@ -179,11 +179,6 @@ class ItemSource(Source, ABC):
             decisions[STREAM_LENGTHS] = [len(each) for each in datasets.of_streams if each.origin is not None]
         return decisions
 
-    @property
-    def has_sought_stream_end(self) -> bool:
-        stored = self.datasets.of_streams
-        return any(each.may_shuffle for each in stored) if self.is_streamed else bool(stored)
-
 
 @dataclass(kw_only=True)
 class PairSource(ItemSource):

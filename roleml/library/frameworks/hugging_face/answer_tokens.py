@@ -45,7 +45,7 @@ class EncodedConversation(NamedTuple):
     sequences: list[AnswerTokens]
     #: the kinds of text that no sequence teaches, such as "system messages"
     lost: frozenset[str] = frozenset()
-    #: True if an answer needs a sequence of its own, which RoleML 1.0.0 does not give it
+    #: True if an answer needs a sequence of its own
     is_divided: bool = False
 
     def has_answer(self, start: int = 0, end: int | None = None) -> bool:

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import threading
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from typing import Any
-
-import transformers
 
 from roleml.library.frameworks.hugging_face.answer_tokens import AnswerTokenizer
 from roleml.library.models.conversations import Conversation
@@ -80,37 +76,6 @@ class Tokens:
         if text.endswith(bare):
             return text + self._last_words[last]
         return text
-
-
-def divides_conversations(name: str, conversations: Iterable[Conversation] | None) -> bool:
-    """Return True if the chat template of the model `name` gives any answer a sequence of its own.
-
-    Without `conversations`, invented ones are tried, with reasoning, a system message and several turns.
-
-    Raises:
-        OSError: the tokenizer cannot be loaded.
-    """
-    try:
-        tokenizer = transformers.AutoTokenizer.from_pretrained(name, trust_remote_code=False)
-    except ValueError as error:
-        raise OSError(f"{name!r} has no usable tokenizer") from error
-    if not tokenizer.chat_template:
-        return False
-    answers = AnswerTokenizer(tokenizer, threading.Lock())
-    if conversations is not None:
-        return any(answers.encode(each).is_divided for each in conversations)
-    for conversation in _invented_conversations():
-        with suppress(ValueError):  # the template is not for such a chat
-            if answers.encode(conversation).is_divided:
-                return True
-    return False
-
-
-def _invented_conversations() -> Iterator[Conversation]:
-    for system in ([], [{"role": "system", "content": "Be brief."}]):
-        for answer in ("Four.", "<think>\nAdd them.\n</think>\n\nFour."):
-            turn = [{"role": "user", "content": "Two and two?"}, {"role": "assistant", "content": answer}]
-            yield Conversation(json.dumps(system + 2 * turn))
 
 
 def _chat_affixes(tokenizer: Any) -> Iterator[tuple[str, str]]:

@@ -1,7 +1,7 @@
 """Facts about the hooks of a `LightningModule` and of its callbacks, which are known without a training.
 
-Guesses from bytecode miss helper functions. They may lead to a warning, or to the refusal of an old site, but
-must not decide how a module runs.
+Guesses from bytecode miss helper functions. They may lead to a warning, but must not decide
+how a module runs.
 """
 
 from __future__ import annotations

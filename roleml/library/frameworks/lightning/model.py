@@ -108,7 +108,7 @@ class LightningModel(ModuleModel):
             lr: replaces the highest rate and the schedulers of `configure_optimizers`.
             absorbed: the last layer has absorbed the `scale`, as in a result of `unwrapped`.
             keeps_objects: marks a module that needs the same optimisers and callbacks in all epochs. All
-                modules get them, but a site of an earlier release must refuse such a module.
+                modules get them, so it only keeps the settings equal to those of stored runs.
         """
         network: Any = build_or_copy_module(module, arguments or {}, copies=copies)
         if lightning_package_of(network) is None:

@@ -235,11 +235,8 @@ class Answers:
         """Work like `lose`, even with `waits`, since the client is offline and no longer a member."""
         self._enqueue(client, "left")
 
-    def until(self, deadline: Deadline, needed: int | None = None) -> Iterator[Answer]:
-        """Yield answers as they arrive, until all are there or the deadline has passed.
-
-        `needed` has no effect. Released programs may pass it.
-        """
+    def until(self, deadline: Deadline) -> Iterator[Answer]:
+        """Yield answers as they arrive, until all are there or the deadline has passed."""
         self._send_whole_messages()
         while self._calls:
             if self._incomplete and not deadline.exhausted:  # or else the caller is likely to cancel them

@@ -112,7 +112,7 @@ def sizes(
     if poisson:
         if not isinstance(clients, float) or not 0 < clients <= 1:
             raise option_error("clients", f"is {clients}; write a share such as 0.1 for 'sampling: poisson'")
-        if enough != 1.0:  # here, released configurations also write the integer 1 for all clients
+        if enough != 1.0:  # here, the integer 1 also stands for all clients
             raise option_error(
                 "enough", "is not possible with 'sampling: poisson', since quick clients would win"
             )

@@ -238,7 +238,7 @@ class _PoolAnswers(Answers):
             for name in sorted(self._other_roles - {client.instance_name}):
                 super().record(RoleInstanceID(client.actor_name, name), change)
 
-    def until(self, deadline: Deadline, needed: int | None = None) -> Iterator[Answer]:
+    def until(self, deadline: Deadline) -> Iterator[Answer]:
         if self._pool._is_pinging and deadline.timeout_s is None and not self._waits:
             return self._pool._pings.answers(self)
         return super().until(deadline)

@@ -9,7 +9,6 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.elements import Element
-from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.core.role.types import Message
 from roleml.library.algorithms.registry import personalization_args, personalizes
 from roleml.library.floors import floors
@@ -97,7 +96,7 @@ class PersonalClients:
 
     @measuring()
     def _ask(self, task: str, args: Mapping[str, Any]) -> list[Answer]:
-        """Return the answers and errors of the clients that reply. An earlier release lacks the task."""
+        """Return the answers and errors of the clients that reply. A user's trainer may lack the task."""
         pool = self.aggregation.pool
         busy = self.runner.calls.missing
         with pool.calls(task) as calls:
@@ -149,8 +148,6 @@ class PersonalClients:
                     del reasons[answer.client]
                     if collected is not None and answer.value is not None:
                         collected[answer.client] = copy_to_disk(answer.value)
-                elif isinstance(answer.error, ChannelNotFoundError):
-                    reasons[answer.client] = "it needs RoleML 1.0.0"
                 elif not answer.lost:
                     reasons[answer.client] = str(answer.error)
         if reasons:

@@ -21,7 +21,6 @@ from roleml.library.floors import floors
 from roleml.library.rounds.clients.answers import Answer, Answers
 from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.transfers.sent_models import broker_mailbox
-from roleml.library.secure.means import OUTLIERS
 from roleml.library.secure.messages import (
     KEY_BYTES,
     Alarm,
@@ -181,7 +180,6 @@ class SecureSums:
         if not server.signed and floors().sites_verify_keys and not is_simulated(self._role):
             warn(UNSIGNED)
         rare = {each for receipt in receipts.values() for each in receipt.fields} - {*server.plan.fields}
-        rare = {each for each in rare if not each.name.startswith(OUTLIERS)}  # a 1.1.0 site lacks this term
         if rare:
             names = ", ".join(sorted({repr(each.name) for each in rare}))
             warn(f"the secure sum leaves out {names}, which not all clients have in the same shape")

@@ -164,7 +164,7 @@ class SentChanges(SentModels):
             self._kept.without_changes.add(client)
             self._role.logger.warning(
                 "%s gets whole models in spite of 'downloads', since it cannot decode their changes; "
-                "it needs RoleML 1.0.0, and a trainer that is built on the library's",
+                "it needs a trainer that is built on the library's",
                 client,
             )
         elif is_refused:

@@ -47,8 +47,8 @@ _TESTS = ("evaluate", "evaluate-for-sum")
 WORTH_KEEPING_BYTES = 16 << 10
 #: A task may overtake the request to keep its model. So a client's first test waits this long for the reply.
 _FIRST_REPLY_S = 2.0
-#: The types and texts with which an actor refuses a reference: it has lost the model, or an earlier release
-#: has replaced it. The type alone says too little, since a handler may raise it, too. A site's censor
+#: The types and texts with which an actor refuses a reference: it has lost the model, or does not know
+#: references. The type alone says too little, since a handler may raise it, too. A site's censor
 #: lets these texts pass, but would hide the name of the unknown class.
 LACKS_MODEL = (StatusError.__name__, NOT_KEPT)
 CANNOT_DECODE = (DecodeError.__name__, "is not registered here")
@@ -65,7 +65,7 @@ class KeptModels:
 
     #: for each client by its name, the hash of the model that it was sent last, and asked to keep
     digests: dict[str, str] = field(default_factory=dict)
-    #: each client's first request to keep models, whose reply tells whether its release can do that
+    #: each client's first request to keep models, whose reply tells whether it can do that
     first_requests: dict[RoleInstanceID, Pending] = field(default_factory=dict)
     #: the clients that may still be downloading the model of a cancelled call
     behind: set[RoleInstanceID] = field(default_factory=set)
@@ -75,7 +75,7 @@ class KeptModels:
     history: ChangeHistory = field(default_factory=ChangeHistory)
     #: the `digests` that the clients would have without tests, by which their trainings are counted
     trained: dict[str, str] = field(default_factory=dict)
-    #: the clients that cannot decode changes, such as those of an earlier release
+    #: the clients that cannot decode changes
     without_changes: set[RoleInstanceID] = field(default_factory=set)
     #: True if the clients train the models of another role, and so keep those of this one separately
     is_only_tested: bool = False
@@ -200,7 +200,7 @@ class SentModels:
         return result
 
     def _has_refused(self, client: RoleInstanceID) -> bool:
-        """Return True for a client of an earlier release, which would log each request to keep a model."""
+        """Return True for a client that cannot keep a model, and would log each request to do so."""
         first = self._first_requests.get(client)
         return first is not None and isinstance(first.error, InvocationRefusedError)
 

@@ -1,4 +1,4 @@
-"""Support for subclasses of `EpochTrainer` that override `train`, from before there was the task `train2`."""
+"""The task `train2` for subclasses of `EpochTrainer` that override only `train`."""
 
 from __future__ import annotations
 

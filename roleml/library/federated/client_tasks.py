@@ -3,27 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import ChannelNotFoundError
-from roleml.core.role.types import Message
 from roleml.library.rounds.backend import backend_of
 
 REPORT_TIMEOUT_S = 60.0
 
 
-class ClientVersions:
+class ClientTasks:
     """The clients of a run, by the requests that they understand."""
 
     def __init__(self, role: Role) -> None:
         self._role = role
-        #: the longest wait for a client's description; a client without one counts as current
+        #: the longest wait for a client's description; a client without one counts as having `train2`
         self.timeout_s: float | None = None
-        self._current: set[RoleInstanceID] = set()
-        #: clients with the task `train2`, whose actors cannot describe their channels
-        self._earlier: set[RoleInstanceID] = set()
+        self._with_train2: set[RoleInstanceID] = set()
         self._without_train2: set[RoleInstanceID] = set()
 
     def first_without_train2(self, clients: Collection[RoleInstanceID]) -> RoleInstanceID | None:
@@ -32,40 +28,21 @@ class ClientVersions:
             self._classify_new(clients)
         return next((client for client in clients if client in self._without_train2), None)
 
-    def with_tied(
-        self, messages: Mapping[RoleInstanceID, Message], model: Any, tied: Collection[str]
-    ) -> Mapping[RoleInstanceID, Message]:
-        """Add the second names of tied weights for earlier clients, which would keep their old values."""
-        if not tied:
-            return messages
-        self._classify_new(messages)
-        earlier = self._earlier.intersection(messages)
-        completed = dict(messages)
-        params = model.get_params() if earlier else {}
-        for client in earlier:
-            args = messages[client].args
-            payloads = messages[client].payloads
-            names = {*payloads["update"], *tied}
-            update = {name: value for name, value in params.items() if name in names}
-            completed[client] = Message(args, {**payloads, "update": update})
-        return completed
-
     def keep_only(self, clients: frozenset[RoleInstanceID]) -> None:
         """Forget all other clients. If one of them returns, it is asked again."""
-        self._current &= clients
-        self._earlier &= clients
+        self._with_train2 &= clients
         self._without_train2 &= clients
 
     def _classify_new(self, clients: Collection[RoleInstanceID]) -> None:
         """Ask the clients that are not known yet whether they have the task `train2`, and remember it."""
-        known = (self._current, self._earlier, self._without_train2)
+        known = (self._with_train2, self._without_train2)
         actors = filter(backend_of(self._role).is_actor, clients)
         new = [client for client in actors if not any(client in each for each in known)]
         answers = dict(
             zip(new, self._role.base.parameters(self._role.name, new, "train2", self.timeout_s), strict=True)
         )
-        self._current.update(client for client in new if not isinstance(answers[client], Exception))
-        # an actor that does not know the question raises the same error as a role that lacks the task
+        self._with_train2.update(client for client in new if not isinstance(answers[client], Exception))
+        # Another implementation may not know the question. Its error is that of a role without the task.
         refused = [client for client in new if isinstance(answers[client], ChannelNotFoundError)]
         names = {client.actor_name for client in refused}
         if names:
@@ -80,4 +57,4 @@ class ClientVersions:
                 else:
                     roles = {}
                 tasks = roles.get(client.instance_name, {}).get("tasks", ())
-                (self._earlier if "train2" in tasks else self._without_train2).add(client)
+                (self._with_train2 if "train2" in tasks else self._without_train2).add(client)

@@ -1,4 +1,4 @@
-"""Support for callees of 1.0.0 and earlier, which let a service overtake the tasks in their backlog."""
+"""The order of calls to a callee that names no incarnation, whose services overtake its stored tasks."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from roleml.messaging.requests import Pending
 CHECK_S = 1.0
 
 
-def wait_for_old_callee(task: Pending, ask_in_service: Callable[[], Pending]) -> None:
-    """Wait until a callee of an earlier release has accepted a stored task.
+def wait_until_accepted(task: Pending, ask_in_service: Callable[[], Pending]) -> None:
+    """Wait until a callee that names no incarnation has accepted a stored task.
 
     This returns immediately if the callee's answer names its incarnation, since such a callee keeps the order
     itself. It also does if the role is offline or not in service. The service call then fails.
@@ -22,6 +22,6 @@ def wait_for_old_callee(task: Pending, ask_in_service: Callable[[], Pending]) ->
         while True:
             question = ask_in_service()
             question.wait()
-            is_old = question.callee is not None and not question.callee.id
-            if not (is_old and question.value()) or task.wait(CHECK_S, Pending.ACCEPTED):
+            is_unnamed = question.callee is not None and not question.callee.id
+            if not (is_unnamed and question.value()) or task.wait(CHECK_S, Pending.ACCEPTED):
                 return

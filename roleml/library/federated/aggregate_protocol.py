@@ -1,34 +1,27 @@
-"""Support for clients, subclasses and options of earlier releases, in the rounds of a server.
+"""Rounds with a user's aggregator that has only `aggregate`, or with clients that have only `train`.
 
-In the older protocol, clients get the model by `apply-update`, and the aggregator's task `aggregate` calls
-their task `train`. `FLCoordinator` branches to it before a round, if one of the roles knows no other.
+Clients then get the model by `apply-update`, and the aggregator's task `aggregate` calls their task `train`.
+`FLCoordinator` branches to this protocol before a round, if one of the roles knows no other.
 One choice for the whole run would not do: clients may join later, and asking all of them at the start would
 wait for the absent ones.
 """
 
 from __future__ import annotations
 
-import logging
-import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
-from roleml.core.logs import warn_once
 from roleml.core.role.types import ErrorHandlingStrategy
 from roleml.library.algorithms import Algorithm
 from roleml.library.federated.server_roles import AGGREGATOR, ServerRoles
 from roleml.library.models.parameters import non_finite_names
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.metrics import USUAL, Mode, plain_name
 from roleml.library.rounds.round import Round
-from roleml.shared.suggestions import did_you_mean
-
-logger = logging.getLogger("roleml.algorithms")
 
 
 class AggregateProtocol:
-    """Rounds in the older protocol, which has no algorithms, steps for updates, quorums or deadlines."""
+    """Rounds by the task `aggregate`, which have no algorithms, steps for updates, quorums or deadlines."""
 
     def __init__(self, roles: ServerRoles) -> None:
         self._roles = roles
@@ -98,27 +91,3 @@ class AggregateProtocol:
         merged = task.result()
         self._roles.optimizes = bool(self._roles.call(AGGREGATOR, "optimizes"))
         return merged
-
-
-def guess_mode(metric: str) -> Mode:
-    """Return a direction for an unusual metric, with a warning. Configurations without `mode` rely on it."""
-    warn_once(logger, mode_warning(metric))
-    return _mode_by_words(metric)
-
-
-def mode_warning(metric: str) -> str:
-    """Return the warning that the direction of a metric is a guess."""
-    return (
-        f"'metric' is {metric}, and RoleML does not know whether low or high values are better. It assumes "
-        f"{'low' if _mode_by_words(metric) == 'min' else 'high'} ones; add 'mode: min' or 'mode: max'"
-        f"{did_you_mean(plain_name(metric), USUAL)}"
-    )
-
-
-def _mode_by_words(metric: str) -> Mode:
-    """Guess "min" for a metric whose name sounds like a loss, and "max" for any other."""
-    is_loss = re.search("loss|error|perplexity|mse|mae", metric.lower())
-    is_negated = re.search(r"(?<![a-z])(neg|negative|minus|inverse)(?![a-z])", metric.lower())
-    if is_loss and not is_negated:
-        return "min"
-    return "max"
