@@ -4,7 +4,7 @@ If a released value was wrong, write a test that shows this, and add an entry to
 
 - Name the test without its parameters. An entry fails if its test is missing, or if a pattern matches no
   difference in one of its runs.
-- Wildcards do not cover `error`, `refusal` or a feature such as `needs/local_steps`.
+- Wildcards do not cover `error` or `refusal`.
 - A run that raises with the current code fails, unless `REFUSALS` in `recorded_runs.py` lists its message.
 - The last release fails on a run with a new option. Accept that run's `error`, and name the option's test.
 """
@@ -17,7 +17,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from records import ERROR, NEEDS, REFUSAL, RUN, Differences, format_differences
+from records import ERROR, REFUSAL, RUN, Differences, format_differences
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -55,8 +55,8 @@ def report_unaccepted(
 
 
 def is_accepted_by(path: str, pattern: str) -> bool:
-    """Return True if a pattern accepts a difference. No wildcard accepts a failure or a needed feature."""
-    if path in (ERROR, REFUSAL) or path.startswith(NEEDS):
+    """Return True if a pattern accepts a difference. No wildcard accepts a failure."""
+    if path in (ERROR, REFUSAL):
         return path == pattern
     return path != RUN and fnmatch.fnmatchcase(path, pattern)
 

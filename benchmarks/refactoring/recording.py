@@ -22,7 +22,7 @@ import yaml
 from recorded_data import write_data_files
 from recorded_models import PRETRAINED, write_pretrained_model
 from recorded_runs import REFUSALS, Options, list_runs
-from records import ERROR, NEEDS, REFUSAL, Record, Values, flatten
+from records import ERROR, REFUSAL, Record, Values, flatten
 from safetensors.numpy import load_file
 
 from roleml import federated, simulation
@@ -100,13 +100,12 @@ def record_training(options: Options) -> Values:
     run = federated.train(**options, quiet=True)
     values = flatten(run.metrics, "rounds") | flatten(run.result, "result")
     values |= flatten(run.contributions, "contributions")
-    for caveat in getattr(run, "caveats", ()):  # earlier releases have none
+    for caveat in run.caveats:
         values[f"caveats/{caveat.kind.value}"] = f"for the names {caveat.names} and the sites {caveat.sites}"
     if options.get("clock") != "virtual":
         values = {path: value for path, value in values.items() if not path.endswith("seconds")}
     config = read_config(run.folder)
-    needs = find_needs(config, {"federated": options})
-    return needs | read_stored_models(run.folder) | values | describe_roles(config)
+    return read_stored_models(run.folder) | values | describe_roles(config)
 
 
 def record_predictions(options: Options) -> Values:
@@ -132,18 +131,17 @@ def record_resumed_training(options: Options) -> Values:
 
 def record_statistics(options: Options) -> Values:
     statistics = federated.statistics(**options, quiet=True)
-    needs = find_needs(read_config(statistics.folder), {"statistics": options})
-    return needs | flatten(statistics.study, "statistics")
+    return flatten(statistics.study, "statistics")
 
 
 def record_application(config: Options) -> Values:
     outcome = simulation.run(simulation.Experiment(Path("application.yaml").absolute(), config))
     metrics = [{key: value for key, value in row.items() if key != "time"} for row in outcome.metrics]
-    return find_needs(config, None) | flatten(outcome.result, "result") | flatten(metrics, "metrics")
+    return flatten(outcome.result, "result") | flatten(metrics, "metrics")
 
 
 def record_submission(options: Options) -> Values:
-    """Pack a run as `federated.train` does for a hub, and return its needs and its roles."""
+    """Pack a run as `federated.train` does for a hub, and return its roles."""
     # These names are internal. In a version that lacks one, only the runs that use it fail.
     from roleml.federated.training import experiment_of
     from roleml.hub.at_user.packing import Draft
@@ -153,18 +151,7 @@ def record_submission(options: Options) -> Values:
     experiment = experiment_of(**options)
     draft = Draft(experiment.path, experiment.short, key_file=Path("keys/alice.key"), from_python=True)
     study = draft.with_fleet({}).submission().study
-    return describe_needs(study.needs) | describe_roles(study.config)
-
-
-def find_needs(config: Options, short_form: Options | None) -> Values:
-    """Return the features that a hub and its sites would need for the roles of a simulation."""
-    from roleml.hub.at_user.needed_features import needed_features
-
-    return describe_needs(needed_features(config, short_form, has_weights=False))
-
-
-def describe_needs(features: Sequence[str]) -> Values:
-    return {NEEDS + feature: "needed" for feature in features}
+    return describe_roles(study.config)
 
 
 def read_config(folder: Path) -> Options:

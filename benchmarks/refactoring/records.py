@@ -16,7 +16,6 @@ Differences = dict[str, dict[str, str]]
 ERROR = "error"
 REFUSAL = "refusal"
 #: the start of the path of each feature that hubs and sites must have for a run
-NEEDS = "needs/"
 #: the path of the difference of a run that cannot be compared
 RUN = "run"
 DIFFERENCES_SHOWN_PER_RUN = 5

@@ -18,7 +18,6 @@ from safetensors.numpy import save_file
 from roleml.experiments.short_form.choices.options import STUDY, TRAINING
 from roleml.library.algorithms import FedProx
 from roleml.library.algorithms.registry import ALGORITHMS
-from roleml.library.frameworks.base import Framework
 
 FOLDER = Path(__file__).resolve().parents[2] / "benchmarks/refactoring"
 
@@ -171,16 +170,6 @@ def test_a_run_that_raises_is_a_difference_even_in_both_records_unless_its_refus
     assert records.find_differences(refused, working) == {name: {"refusal": "no statistics -> absent"}}
 
 
-@pytest.mark.parametrize("name", ["model/adam", "submission/stream"])
-def test_a_newly_needed_feature_is_a_difference(
-    recording: Any, records: Any, monkeypatch: pytest.MonkeyPatch, name: str
-) -> None:
-    before = recording.record_runs([name], {})
-    monkeypatch.setattr(Framework, "needed_features", lambda *_: ["new rule"])
-    after = recording.record_runs([name], {})
-    assert records.find_differences(before, after) == {name: {"needs/new rule": "absent -> needed"}}
-
-
 def test_a_resumed_run_begins_after_its_checkpoint(recording: Any) -> None:
     assert recording.record_runs(["resumed/top-k"], {})["resumed/top-k"]["rounds/0/round"] == "2"
 
@@ -203,8 +192,8 @@ class TestAcceptedDifferences:
         lines = report({"a": ["r2", "loss"], "b": ["r2"]}, ["a", "b", "not compared"], ["r2", "loss"])
         assert lines == ["'loss' accepts no difference of b; remove it from ACCEPTED"]
 
-    @pytest.mark.parametrize("path", ["error", "refusal", "needs/new rule"])
-    def test_a_failure_or_a_feature_needs_its_full_name(self, report: Any, path: str) -> None:
+    @pytest.mark.parametrize("path", ["error", "refusal"])
+    def test_a_failure_needs_its_full_name(self, report: Any, path: str) -> None:
         assert report({"a": [path, "loss"]}, ["a"], ["*"]) == ["a", f"  {path}: 1 -> 2"]
         assert report({"a": [path, "loss"]}, ["a"], ["*", path]) == []
 

@@ -12,10 +12,9 @@ import pytest
 
 from tests.programs import Program
 from tests.released.conftest import package_of  # noqa: F401  # a fixture
+from tests.released.releases import LAST_RELEASE
 
 pytestmark = pytest.mark.broker
-
-RELEASE_1_4_0 = "de07fb43"
 
 #: The third board takes part from round 3 on. A board stands still in round 2 while it has a file `hold`.
 APPLICATION = """
@@ -218,7 +217,7 @@ def test_fresh_also_drops_the_stored_tasks_of_the_old_run(
 
 
 @pytest.mark.long
-def test_a_released_board_gets_its_role_and_the_console_says_what_it_cannot_ask(
+def test_boards_of_another_major_release_are_named_before_anything_changes(
     tmp_path: Path,
     broker_url: str,
     stack: ExitStack,
@@ -226,18 +225,20 @@ def test_a_released_board_gets_its_role_and_the_console_says_what_it_cannot_ask(
 ) -> None:
     lab = Lab(tmp_path, broker_url, stack)
     lab.write_code(factor=1)
-    lab.write_code(factor=2, names=("board3",))
-    lab.boot("conductor", "server", "board2", "board3")
-    lab.boot("board1", PYTHONPATH=package_of(RELEASE_1_4_0))
+    lab.boot("conductor", "server", "board2")
+    lab.boot("board1", "board3", PYTHONPATH=package_of(LAST_RELEASE))
     file = lab.write_run(rate=1)
-    output = lab.type(f"configure {file} --reload")
-    for question in ("to reload modules", "for old checkpoints", "for edited modules"):
-        assert f"cannot ask board1 {question}" in output
-    assert "module app differs: one version runs on board2, server; another on board3" in output
+    for command in ("configure", "attach"):
+        lab.boot("conductor")
+        output = lab.type(f"{command} {file}", "need the same major release")
+        assert re.findall(r"(\w+) runs RoleML 1.5.0\S*; upgrade it to 2.0", output) == ["board1", "board3"]
+    assert "(trainer)" not in lab.programs["board2"].text
+
+    lab.boot("board1", "board3")
+    lab.type(f"configure {file}")
     weight = lab.fit()
-    lab.boot("board1", PYTHONPATH=package_of(RELEASE_1_4_0))
+    lab.boot("board1", PYTHONPATH=package_of(LAST_RELEASE))
+    lab.programs["conductor"].line_with("cannot deploy the roles of board1")
+    lab.boot("board1")
     lab.programs["conductor"].line_with("deployed the roles of board1 again")
-    lab.boot("conductor")
-    output = lab.type(f"attach {file}", "attach completed")
-    assert "cannot ask board1 for old checkpoints, or whether it runs this file's roles" in output
     assert lab.fit() > weight

@@ -8,11 +8,11 @@ from unittest import mock
 import pytest
 from rich.console import Console
 
-from roleml.cli import output
 from roleml.cli.progress import live
 from roleml.cli.progress.display import PlainDisplay, displayed
 from roleml.experiments import notebook
 from roleml.library.recorder.progress import Member, Progress, Step
+from roleml.shared import output
 from roleml.shared.output import can_draw
 
 

@@ -139,7 +139,6 @@ def test_offline_actors_have_the_metrics_of_the_broker() -> None:
     assert value(found, "roleml_queue_waiting", actor="c1", role="trainer", kind="service") == 1
     assert value(found, "roleml_tasks_unfinished", actor="c1", role="trainer") == 3
     assert value(found, "roleml_tasks_dead_lettered", actor="c1") == 4
-    assert value(found, "roleml_tasks_set_aside", actor="c1") == 4  # its earlier name
     without = exposed(Survey({"c1": gone}, "no plugin", 0.0))
     assert {name for name, _ in without} == {"roleml_actor_online"}
 

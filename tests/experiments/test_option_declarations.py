@@ -13,7 +13,7 @@ import pytest
 from roleml import federated
 from roleml.cli.main import parser
 from roleml.core.builders.errors import ConfigError
-from roleml.experiments.keys import ExperimentOptions, with_old_stack_key
+from roleml.experiments.keys import ExperimentOptions
 from roleml.experiments.short_form.choices.options import TRAINING
 from roleml.federated.keyword_arguments import StatisticsKeywords, TrainKeywords
 from roleml.simulation import Experiment
@@ -125,8 +125,3 @@ def test_batch_is_another_name_of_stack(written: str, changed: str) -> None:
 def test_two_sizes_of_a_stack_are_refused() -> None:
     with pytest.raises(ConfigError, match="'batch' is the old name of 'stack', which has another value"):
         handwritten(stack=2, batch=3)
-
-
-def test_a_submitted_stack_has_the_name_that_older_hubs_know() -> None:
-    assert with_old_stack_key(handwritten(stack=2).config) == handwritten(batch=2).config
-    assert with_old_stack_key({"profiles": []}) == {"profiles": []}

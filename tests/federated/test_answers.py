@@ -13,7 +13,6 @@ import transformers
 
 from roleml import federated
 from roleml.cli.main import main
-from roleml.hub.at_user.needed_features import needed_features
 from roleml.library.data import read
 from roleml.library.data.common.schema import Schema
 from roleml.library.floors import FLOORS, Floors, impose
@@ -179,13 +178,9 @@ def test_a_list_of_answers_gives_a_warning(answer, warns):
     assert any("'output' has lists" in each for each in data.warnings) == warns
 
 
-def test_answers_need_current_sites_also_without_a_schema_or_with_a_merged_one():
+def test_a_merged_schema_has_conversations_if_any_site_has_them():
     schema = read(ROWS, test=0, validation=0, **ALPACA).schema.to_dict()
-    merged = Schema.merged([{**schema, "conversations": False}, schema]).to_dict()
-    for options in (ALPACA, {"schema": merged}):
-        dataset = {"constructor": "data", "constructor_args": {"source": "rows.json", **options}}
-        config = {"roles": {"north": {"trainer": {"class": "trainer", "impl": {"dataset": dataset}}}}}
-        assert "answers and messages" in needed_features(config, None, has_weights=False, sampled=None)
+    assert Schema.merged([{**schema, "conversations": False}, schema]).conversations
 
 
 def test_a_first_batch_whose_answers_are_cut_off_does_not_count(model):

@@ -11,8 +11,6 @@ import tokenizers
 import transformers
 
 from roleml import federated
-from roleml.federated.training import experiment_of
-from roleml.hub.at_user.packing import Draft
 from roleml.library.data import read
 from roleml.library.floors import FLOORS, Floors, impose
 from roleml.library.frameworks.hugging_face.answer_tokens import AnswerTokenizer
@@ -184,26 +182,6 @@ def test_a_warning_of_lost_text_quotes_no_data_and_respects_min_count(tmp_path, 
     model.train(read(rows, test=0, validation=0).batches("all"))
     assert "leaves out system messages" in caplog.text
     assert "secret" not in caplog.text
-
-
-@pytest.mark.parametrize(
-    ("chat_template", "system", "has_sample", "is_needed"),
-    [
-        (MOVES_SYSTEM, "w0", True, True),
-        (MOVES_SYSTEM, None, True, False),
-        (MOVES_SYSTEM, None, False, True),
-        (TEMPLATE, "w0", True, False),
-        (TEMPLATE, "w0", False, False),
-        (DROPS_SYSTEM, "w0", True, False),
-    ],
-)
-def test_only_a_changed_training_needs_current_sites(tmp_path, chat_template, system, has_sample, is_needed):
-    model = write_language_model(tmp_path / "model", chat_template)
-    Path("chats.json").write_text(json.dumps([{"messages": chat("w1", "w2", system=system)}] * 20))
-    options = {} if has_sample else {"schema": read("chats.json").schema.to_dict()}
-    experiment = experiment_of(model=model, data="chats.json", **options)
-    study = Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().study
-    assert ("whole answers" in study.needs) == is_needed
 
 
 @pytest.mark.slow

@@ -155,20 +155,14 @@ def test_a_resumed_run_keeps_its_channel_axis() -> None:
     assert weights(resumed) == weights(train("mlp", (SENSORS, Y), rounds=2, **options))
 
 
-def needs(**options: Any) -> list[str]:
-    experiment = experiment_of(**{"model": "mlp", "data": "w.npz", **options})
+def submission_of(**options: Any) -> Any:
+    experiment = experiment_of(model="mlp", data="w.npz", **options)
     draft = Draft(experiment.path, experiment.short, from_python=True)
-    return draft.with_fleet({"data": "windows"}).submission().study.needs
+    return draft.with_fleet({"data": "windows"}).submission()
 
 
-def test_a_submission_names_the_features_that_earlier_sites_lack() -> None:
-    np.savez("w.npz", x=SENSORS, y=Y, recording=np.arange(120) // 4)
-    train("mlp", "w.npz", clients=1, normalize=True, channel_axis=-1, output="first")
-    assert needs(normalize=True, by="recording") == []
-    assert needs(normalize=True, channel_axis=-1) == ["channel_axis"]
-    assert "channel_axis" in needs(start_from="first")
-    assert "channel_axis" in needs(start_from="first", data="elsewhere")
-    assert needs(group="recording") == ["groups in npz files"]
+def test_an_array_of_this_machine_cannot_group_the_samples_of_sites() -> None:
+    np.savez("w.npz", x=SENSORS, y=Y)
     for option in ("by", "group"):
         with pytest.raises(ConfigError, match="only describes the samples on this machine"):
-            needs(**{option: WEARER})
+            submission_of(**{option: WEARER})

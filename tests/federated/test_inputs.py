@@ -17,8 +17,6 @@ from torch.utils.data import DataLoader, IterableDataset, TensorDataset, get_wor
 from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
-from roleml.experiments.short_form.expansion import complete
-from roleml.hub.at_user.needed_features import needed_features
 from roleml.library.data import read
 from tests.federated.chat_models import instructions, write_language_model
 from tests.federated.photos import write_photos
@@ -58,12 +56,9 @@ def test_a_stored_and_a_continued_model_get_unscaled_pixels() -> None:
         assert brightest[-1] > 200
 
 
-def test_unscaled_pixels_are_refused_by_data_and_sites_that_lack_them() -> None:
+def test_unscaled_pixels_are_rejected_for_data_without_pixels() -> None:
     with pytest.raises(ConfigError, match="no pixels from 0 to 255"):
         train("mlp", "digits", scale_pixels=False)
-    write_photos(Path("photos"))
-    short = {"federated": {"model": "mlp", "data": "photos", "clients": 2, "scale_pixels": False}}
-    assert "scale_pixels" in needed_features(complete(short, Path.cwd()), short, has_weights=False)
 
 
 @pytest.mark.parametrize("model", ["mlp", "trees"])

@@ -14,8 +14,6 @@ from sklearn.preprocessing import StandardScaler
 from sklearn.utils.class_weight import compute_class_weight
 
 from roleml import federated
-from roleml.federated.training import experiment_of
-from roleml.hub.at_user.needed_features import needed_features
 from roleml.runs.folder import CONFIG
 from roleml.runs.settings import settings
 from roleml.shared.yaml_files import load_yaml
@@ -99,12 +97,6 @@ def test_a_continued_run_keeps_the_corrections_of_its_clients() -> None:
     np.testing.assert_array_equal(
         continued.model.coef_, train(LogisticRegression(), SKEWED, rounds=5).model.coef_
     )
-
-
-@pytest.mark.parametrize(("architecture", "needs"), [("server", ["linear models"]), ("local", [])])
-def test_old_sites_get_only_runs_with_their_own_rule(architecture: str, needs: list[str]) -> None:
-    config = experiment_of(model=LogisticRegression(), data=SIMILAR, architecture=architecture).config
-    assert needed_features(config, None, has_weights=False) == needs
 
 
 def test_the_pooled_baseline_has_the_fit_of_scikit_learn() -> None:

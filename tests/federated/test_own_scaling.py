@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from roleml import federated
-from roleml.experiments.short_form.compat import model_of
+from roleml.experiments.short_form.looking.models import rehearsed_model
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.data import read
 from roleml.shared.named import as_named
@@ -89,7 +89,7 @@ PLAIN = {
 def is_scaled(module, data, *, on_devices=False, **options):
     section = {"model": as_named(module), "data": as_named(data), "clients": 2, **options}
     schema = read(data).schema.to_dict() if on_devices else None
-    return "scale" in model_of(Plan(section, Path(), schema))["constructor_args"]
+    return "scale" in rehearsed_model(Plan(section, Path(), schema)).element()["constructor_args"]
 
 
 @pytest.mark.parametrize("on_devices", [False, True], ids=["simulated", "on devices"])

@@ -134,16 +134,6 @@ def test_a_name_without_a_match_is_never_passed_over(caplog):
         train("FedPer")
 
 
-@pytest.mark.parametrize(
-    ("name", "is_needed"), [("head", True), ("head.*", False), ("norm.running_var", False)]
-)
-def test_only_the_name_of_a_layer_needs_current_sites(tmp_path, name, is_needed):
-    np.savez("sample.npz", x=X[0], y=CLIENTS["east"][1])
-    experiment = experiment_of(model=f"{__name__}.network", data="sample.npz", algorithm=keeping(name))
-    study = Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().study
-    assert ("local layers" in study.needs) == is_needed
-
-
 @pytest.mark.parametrize("algorithm", ["ditto", Declared])
 def test_a_run_with_noise_says_that_it_stores_no_personal_models(algorithm):
     run = train(algorithm, nn.Linear(6, 3), rounds=1, epsilon=8)
@@ -298,7 +288,6 @@ def test_a_declared_personal_model_has_the_refusals_of_ditto():
     name = f"{Declared.__module__}.Declared"
     experiment = experiment_of(**options, ignore=["town"], algorithm=name, per_round=2)
     draft = Draft(experiment.path, experiment.short, from_python=True)
-    assert "has_personal_model" in draft.with_fleet({}).submission().study.needs
     for fleet in ({"open": True}, {"deliver_as": "wear"}):
         with pytest.raises(CommandError, match="a personal model"):
             draft.with_fleet(fleet).submission()

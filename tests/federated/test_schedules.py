@@ -15,7 +15,6 @@ from roleml import federated
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.short_form.choices.schedules import epochs_by_round, rates_by_round
 from roleml.experiments.short_form.expansion import complete
-from roleml.hub.at_user.needed_features import needed_features
 from roleml.library.architectures import Architecture, Coordinator, Setup
 from roleml.library.trainers import EpochTrainer
 from roleml.shared.usage import CommandError
@@ -163,22 +162,6 @@ def for_digits() -> nn.Module:
 def test_the_noise_for_records_is_planned_for_all_scheduled_epochs() -> None:
     config = compiled(model=f"{__name__}.for_digits", epochs=EPOCHS, epsilon=8, of="records")
     assert config["roles"]["client.*"]["trainer"]["options"]["epochs"] == 6
-
-
-@pytest.mark.parametrize(
-    ("options", "needs"),
-    [
-        ({"lr": RATES, "epochs": EPOCHS}, []),
-        ({"lr": RATES, "baselines": True}, ["schedules"]),
-        ({"epochs": EPOCHS, "architecture": "gossip"}, ["schedules"]),
-        (
-            {"lr": RATES, "model": f"{__name__}.for_digits", "optimizer": f"{__name__}.slow_first_layer"},
-            ["schedules", "named parameters"],
-        ),
-    ],
-)
-def test_a_run_names_the_features_that_earlier_sites_lack(options: Any, needs: list[str]) -> None:
-    assert needed_features(compiled(**options), None, has_weights=False) == needs
 
 
 class NarrowTrainer(EpochTrainer):

@@ -18,8 +18,6 @@ from sklearn.linear_model import (
 )
 
 from roleml import federated
-from roleml.federated.training import experiment_of
-from roleml.hub.at_user.needed_features import needed_features
 from roleml.runs.reading.reader import Reader
 from tests.federated.hospital_tables import TABLES, hospitals, largest_error
 
@@ -191,12 +189,6 @@ def test_a_converged_run_can_be_resumed_with_more_than_the_usual_rounds() -> Non
     again = train(LogisticRegression(), SMALL[:2], checkpoint="state", resume=True, rounds=20)
     np.testing.assert_array_equal(again.model.coef_, first.model.coef_)
     assert again.result["round"] == first.result["round"]
-
-
-@pytest.mark.parametrize("model", [Lasso(), PoissonRegressor()], ids=str)
-def test_sites_that_would_average_their_fits_refuse_the_run(model: Any) -> None:
-    config = experiment_of(model=model, data=TREATED).config
-    assert needed_features(config, None, has_weights=False) == ["Lasso and Poisson models"]
 
 
 def test_a_solver_that_is_resumed_without_its_rounds_goes_on_until_it_has_converged() -> None:

@@ -22,7 +22,6 @@ from roleml.experiments.short_form.earlier.resumed_run import continued_reading
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.packing import Draft
-from roleml.hub.site_rules.caveats import earlier_site_caveats
 from roleml.library.caveats import CaveatKind
 from roleml.library.data.batching import batches as batches_module
 from roleml.library.data.batching import stream_batches
@@ -378,30 +377,14 @@ def test_the_seed_of_a_run_does_not_tell_the_augmentation_of_protected_records(m
     assert (first_record() != first_record()).all()
 
 
-@pytest.mark.parametrize(
-    ("reader", "options", "features"),
-    [
-        ("Finite", {}, {"stored streams"}),
-        ("Finite", {"local_steps": 2}, {"local_steps"}),
-        ("loaders", {}, set()),
-        ("Noisy", {}, set()),
-        ("Noisy", {"epsilon": 8, "of": "records"}, {"secret augmentation"}),
-        ("rows", {"epsilon": 8, "of": "records"}, set()),
-        ("loaders", {"loss": "site_readers.spread"}, {"batch sizes of tests"}),
-        ("rows", {"epsilon": 8, "of": "records", "augment": ["torch.rand_like"]}, {"secret augmentation"}),
-    ],
-)
-def test_earlier_sites_are_only_refused_if_their_result_would_be_wrong(
-    reader, options, features, monkeypatch
-):
+@pytest.mark.parametrize("options", [{}, {"local_steps": 2}])
+def test_a_submission_tells_that_it_has_a_reader(options, monkeypatch):
     Path("site_readers.py").write_text(READERS)
     Path("sample").touch()
     monkeypatch.syspath_prepend(Path.cwd())
     experiment = experiment_of(
-        model="torch.nn.Linear", data="sample", reader=f"site_readers.{reader}", **options
+        model="torch.nn.Linear", data="sample", reader="site_readers.Finite", **options
     )
     study = Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().study
-    assert set(study.needs) == {"reader", *features}
+    assert "reader" in study.needs
     assert "in_steps" not in str(study.config)
-    caveats = [(each.kind, each.sites) for each in earlier_site_caveats(study, ["north"], ["north"])]
-    assert caveats == ([(CaveatKind.AUGMENTATION_MAY_BE_PUBLIC, ("north",))] if "of" in options else [])

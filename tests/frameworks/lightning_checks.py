@@ -14,9 +14,7 @@ from sklearn.metrics import f1_score
 from torch.utils.data import DataLoader, TensorDataset
 
 from roleml import federated
-from roleml.experiments.short_form.expansion import complete
 from roleml.federated.training import experiment_of
-from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.execution.format_survey import FormatDescriber
 from roleml.library.data import read
 from roleml.library.frameworks.lightning.model import LightningModel
@@ -177,13 +175,6 @@ def test_what_cannot_work_across_rounds_has_a_warning(
 ) -> None:
     train_in_order(cls, rounds=2, validation=points(20), **options)
     assert warning in caplog.text
-
-
-@pytest.mark.parametrize("cls", [mine.OneCycle, mine.OwnWarmUp, mine.AddsGroup, mine.FineTuning])
-def test_an_old_site_gets_only_the_modules_that_it_trains_rightly(cls: Any) -> None:
-    experiment = experiment_of(model=cls, data=CLIENTS)
-    needs = needed_features(complete(experiment.short, Path()), experiment.short, has_weights=False)
-    assert ("one fit across rounds" in needs) == (cls is not mine.OneCycle)
 
 
 def test_several_clients_equal_a_loop_that_averages() -> None:

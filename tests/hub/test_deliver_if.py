@@ -21,7 +21,6 @@ from roleml.cli.hub.submit import _watch_until_result
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_hub.holding_back import unmet_conditions
-from roleml.hub.at_hub.rosters import CANNOT_COMPARE
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_user.comparison import may_know_test_set, with_comparison
 from roleml.hub.at_user.delivered_model import DeliveredModel
@@ -343,7 +342,7 @@ def test_a_night_inherits_the_options_for_logs_and_cannot_compare_another_step(p
         return submission.study, judge_run(site, QUEUED, submission)
 
     study, use = judged()
-    assert (study.in_use.obstacle, live.keys() <= set(study.needs)) == ("", True)
+    assert study.in_use.obstacle == ""
     assert dict(use.lines())["rows"] == (
         "averaged in steps of 1 (resample); only the latest 200 of each series (latest); torn lines are "
         "skipped (bad_lines)"
@@ -353,7 +352,6 @@ def test_a_night_inherits_the_options_for_logs_and_cannot_compare_another_step(p
         assert not use.covers(judged(**change)[1]), change
     study, _ = judged(resample=0, latest=0, bad_lines="error")
     assert study.in_use.obstacle == "that model has 'resample: 1', and the new one has no 'resample'"
-    assert live.keys().isdisjoint(study.needs)
     assert "resample" not in study.predictor["schema"]
 
 
@@ -715,23 +713,10 @@ def test_only_a_split_by_time_or_separate_data_avoid_the_caveat(submission_of, b
 
 
 @pytest.mark.parametrize("is_open", [False, True])
-def test_a_site_that_would_ignore_the_comparison_is_left_out_by_name(is_open):
-    fleet = Fleet()
-    for name in ("lab1", "lab2", "lab10"):
-        fleet.tell(name, version="1.1.0", knows_open_runs=True, compares_models=name != "lab2")
-    ticket = fleet.add(open=is_open)
-    ticket.in_use = IN_USE
-    assert fleet.after() == ["running"]
-    assert set(ticket.hosts) == {"lab1", "lab10"}
-    assert not fleet.orders("lab2").runs
-    assert ticket.refusals == {"lab2": CANNOT_COMPARE}
-
-
-@pytest.mark.parametrize("is_open", [False, True])
 def test_a_run_that_is_still_queued_after_start_within_s_is_stopped(is_open):
     fleet = Fleet()
     for name in ("lab1", "lab2", "lab10"):
-        fleet.tell(name, knows_open_runs=True)
+        fleet.tell(name)
     running = fleet.add(start_within_s=60, open=is_open)
     queued = fleet.add(start_within_s=60, at_least=4, open=is_open)
     running.submitted = queued.submitted = 0.0

@@ -102,7 +102,7 @@ CASES = {
     "data-problem": Case(
         study(data_problems=[DataProblem(READINGS_LOST, "alice", ["heat"], 7)]), AT_NORTH, False, True, None
     ),
-    "old-version": Case(study(warning="upgrade it to 1.0.0"), AT_NORTH, False, True, None),
+    "old-version": Case(study(version="1.5.0"), AT_NORTH, False, True, None),
     "key-not-accepted": Case(study(unaccepted_keys=["south"]), AT_NORTH, False, True, None),
     "key-rule-differs": Case(study(has_other_key_rule=True), AT_NORTH, False, True, None),
     "approval-pending": Case(

@@ -99,7 +99,6 @@ def test_the_transports_of_roleml_implement_every_method_themselves(path: str) -
     module, _, name = path.partition(":")
     cls = getattr(importlib.import_module(module), name)
     methods = {name for name, value in vars(Transport).items() if callable(value) or name == "check"}
-    methods.remove("put_back")  # only a released name, which nothing calls
     assert {name for name in methods if not name.startswith("_")} <= vars(cls).keys()
 
 

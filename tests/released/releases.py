@@ -2,15 +2,13 @@
 
 After tagging a release, record it at that commit:
 
-1. Add its new public packages to `names/modules.txt`.
-2. Run `python -m tests.released.flags`, which appends the new flags to `roleml/cli/released_flags.txt`. That
+1. Run `python -m tests.released.flags`, which appends the new flags to `roleml/cli/released_flags.txt`. That
    file keeps the meaning of abbreviated flags stable.
-3. Append the commit to `RELEASES`. This also chooses the next sample of `tests/combinations`.
-4. Empty `UNRELEASED` in `test_submissions.py`, and `ACCEPTED` in both `test_call_counts.py` and
-   `benchmarks/refactoring/accepted_differences.py`. Remove the `REFUSALS` in
-   `benchmarks/refactoring/recorded_runs.py` that no longer occur.
-5. Add samples of its runs, as `stored/README.md` describes.
-6. Add the commit to the table in docs/reference/upgrading.md.
+2. Append the commit to `RELEASES`. This also chooses the next sample of `tests/combinations`.
+3. Empty `ACCEPTED` in both `test_call_counts.py` and `benchmarks/refactoring/accepted_differences.py`. Remove
+   the `REFUSALS` in `benchmarks/refactoring/recorded_runs.py` that no longer occur.
+4. Add samples of its runs, as `stored/README.md` describes.
+5. Add the commit to the table in docs/reference/upgrading.md.
 """
 
 from __future__ import annotations
@@ -30,9 +28,3 @@ RELEASES = (
     "155d7468",
 )
 LAST_RELEASE = RELEASES[-1]
-
-#: The last release runs together with the current code in every position. Each earlier one has one mixed run:
-#: these as a site or as a gossip peer, and all others as a client in `test_actors.py`.
-EARLIER_SITE = "a1609ed9"
-EARLIER_PEER = "8cd27e4"
-EARLIER_CLIENTS = tuple(each for each in RELEASES[:-1] if each not in (EARLIER_SITE, EARLIER_PEER))

@@ -55,12 +55,20 @@ def can_be_imported(name: Name) -> bool:
 
 
 def has_upgrade_step(name: Name) -> bool:
-    """Return True if a step from the last release begins with the name, and the last word of its place."""
+    """Return True if a step from the last release begins with the name, and the last word of its place.
+
+    A step that names a function also covers the positions of its parameters, and all of them if it has gone.
+    """
     steps = (ROOT / "docs/reference/upgrading.md").read_text("utf-8").split("\n## Coming from ")[1]
     owner = re.findall(r"\w+", name.place)[-1]
+    function = name.place.split()[-1].removesuffix("()")
+    is_covered_by_owner = name.place.endswith("()") and (
+        name.place.startswith("argument ") or not can_be_imported(Name(*function.rsplit(".", 1)))
+    )
+    word = owner if is_covered_by_owner else name.word
     for cell in re.findall(r"(?m)^\| (.*?) \|", steps):
         code = " ".join(re.findall(r"`(.+?)`", cell))
-        if re.search(rf"(?<![\w-]){re.escape(name.word)}(?![\w-])", code) and owner.lower() in cell.lower():
+        if re.search(rf"(?<![\w-]){re.escape(word)}(?![\w-])", code) and owner.lower() in cell.lower():
             return True
     return False
 

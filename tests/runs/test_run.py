@@ -140,7 +140,7 @@ def test_runs_are_listed_and_found_by_id(capsys: pytest.CaptureFixture[str]) -> 
 def test_runs_are_grouped_by_their_real_settings() -> None:
     simulate("toy")
     simulate("toy")
-    simulate("toy", "--seed", "1", "--batch", "2", value=0.5)  # the default, written out
+    simulate("toy", "--seed", "1", "--stack", "2", value=0.5)  # the default, written out
     simulate("toy", workers=2)  # the role's own option
     (simulate("toy", "--seed", "2").folder / "gaps.txt").write_text("client1 was not heard\n")
     table = runs.compare()

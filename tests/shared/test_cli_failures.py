@@ -32,15 +32,10 @@ def test_only_help_runs_until_a_failed_essential_command_succeeds() -> None:
     assert shell.done == ["work", "eof", "work", "work"]
 
 
-@pytest.mark.parametrize(
-    ("line", "skips", "goes_on"),
-    [("wrok", True, True), ("wrok", False, False), ("work off", True, False), ("work TRUE", False, True)],
-)
-def test_a_failure_ends_the_input_unless_it_is_a_typo_that_may_be_skipped(
-    line: str, skips: bool, goes_on: bool
-) -> None:
+@pytest.mark.parametrize(("line", "goes_on"), [("wrok", False), ("work off", False), ("work TRUE", True)])
+def test_a_failure_or_a_typo_ends_the_input(line: str, goes_on: bool) -> None:
     shell = Shell(line, "work yes")
-    shell.ends_at_failure, shell.skips_mistyped = True, skips
+    shell.ends_at_failure = True
     shell.run()
     assert (shell.failure is None, "work" in shell.done, shell.done[-1]) == (goes_on, goes_on, "eof")
 

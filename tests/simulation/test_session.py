@@ -304,7 +304,7 @@ def test_device_profiles_need_one_process(folder: Path, capsys: pytest.CaptureFi
 
 @pytest.mark.parametrize(
     ("option", "complaint"),
-    [("--workers", "there are no workers; remove one of the two"), ("--batch", "only within one process")],
+    [("--workers", "there are no workers; remove one of the two"), ("--stack", "only within one process")],
 )
 def test_workers_and_batches_exclude_a_process_for_each_actor(
     folder: Path, capsys: pytest.CaptureFixture[str], option: str, complaint: str

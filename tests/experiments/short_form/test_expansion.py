@@ -14,8 +14,11 @@ from sklearn.linear_model import SGDRegressor
 
 from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import logged_warnings
-from roleml.experiments.short_form.compat import described, method_of, model_of, record_options
+from roleml.experiments.short_form.choices.resolved import resolve_choices
+from roleml.experiments.short_form.compiling.role_options import dp_sgd_options
+from roleml.experiments.short_form.earlier.stored_model import describe_configured_model
 from roleml.experiments.short_form.expansion import complete, planning
+from roleml.experiments.short_form.looking.models import rehearsed_model
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.schema import Input, Schema
@@ -147,7 +150,7 @@ def test_an_option_without_effect_is_refused(options: Any, error: str) -> None:
 def test_records_are_protected_only_in_the_usual_training(options: Any, error: str) -> None:
     given = plan(**{"of": "records", "epsilon": 1, **options})
     with pytest.raises(ValueError, match=error):
-        record_options(given, method_of(given), {"class": "torch-module"})
+        dp_sgd_options(given, resolve_choices(given), {"class": "torch-module"})
 
 
 @pytest.mark.parametrize(
@@ -239,9 +242,9 @@ def test_paths_start_at_the_configuration_and_then_at_the_current_folder() -> No
 
 
 def test_a_pretrained_model_scales_its_images_itself() -> None:
-    assert model_of(plan(IMAGES, model="owner/name"))["constructor_args"]["images"] is True
+    assert rehearsed_model(plan(IMAGES, model="owner/name")).element()["constructor_args"]["images"] is True
     with pytest.raises(ValueError, match="'normalize' has no effect"):
-        model_of(plan(IMAGES, model="owner/name", normalize=True))
+        rehearsed_model(plan(IMAGES, model="owner/name", normalize=True)).element()
 
 
 def regressor(n_features: int, outputs: int, channels: int = 0) -> SGDRegressor:
@@ -252,20 +255,25 @@ def regressor(n_features: int, outputs: int, channels: int = 0) -> SGDRegressor:
     ("schema", "sizes"), [(TABLE, {"n_features": 2}), (IMAGES, {"n_features": 3072, "channels": 3})]
 )
 def test_parameters_with_usual_names_get_the_sizes_of_the_data(schema: Schema, sizes: Any) -> None:
-    found = model_of(plan(schema, model=as_named(regressor)))["constructor_args"]["arguments"]
+    found = rehearsed_model(plan(schema, model=as_named(regressor))).element()["constructor_args"][
+        "arguments"
+    ]
     assert found == {**sizes, "outputs": 2}
 
 
 @pytest.mark.parametrize(("options", "scale"), [({}, [[5], [1]]), ({"fit": "operator.add"}, None)])
 def test_constant_targets_are_only_shifted_and_those_of_ones_own_loop_stay(options: Any, scale: Any) -> None:
     schema = Schema("regression", shape=(1,), target_mean=[5], target_std=[0])
-    assert model_of(plan(schema, model=REGRESSOR, **options))["constructor_args"].get("scale") == scale
+    assert (
+        rehearsed_model(plan(schema, model=REGRESSOR, **options)).element()["constructor_args"].get("scale")
+        == scale
+    )
 
 
 def description(model: Any = None, **data: Any) -> Any:
     element = {"class": "mlp", "serializer_destination": "model.npz", **(model or {})}
     impl = {"model": element, "dataset": {"constructor": "data", "constructor_args": data}}
-    return described({"roles": {"server": {"coordinator": {"impl": impl}}}})
+    return describe_configured_model({"roles": {"server": {"coordinator": {"impl": impl}}}})
 
 
 @pytest.mark.parametrize(
@@ -357,7 +365,9 @@ def test_a_function_of_torchvision_gets_the_number_of_classes_among_its_keywords
     def resnet(**keywords: Any) -> SGDRegressor:
         return SGDRegressor()
 
-    assert "arguments" not in model_of(plan(IMAGES, model=as_named(resnet)))["constructor_args"]
+    assert (
+        "arguments" not in rehearsed_model(plan(IMAGES, model=as_named(resnet))).element()["constructor_args"]
+    )
     resnet.__module__ = "torchvision.models.resnet"
-    found = model_of(plan(IMAGES, model=as_named(resnet)))["constructor_args"]
+    found = rehearsed_model(plan(IMAGES, model=as_named(resnet))).element()["constructor_args"]
     assert found["arguments"] == {"num_classes": 2}

@@ -10,8 +10,11 @@ import numpy as np
 import pytest
 
 from roleml.experiments.short_form.choices.methods import steps_of
-from roleml.experiments.short_form.compat import described, method_of, model_of
+from roleml.experiments.short_form.choices.resolved import resolve_choices
+from roleml.experiments.short_form.earlier.stored_model import describe_configured_model
+from roleml.experiments.short_form.looking.models import rehearsed_model
 from roleml.experiments.short_form.looking.plan import Plan
+from roleml.library.architectures.server import aggregator_role
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import FORMAT, MissingCodeError, needs_model, predictor_of
 from roleml.shared.named import UNSAVED
@@ -80,7 +83,9 @@ def test_the_steps_for_updates_are_complete_and_in_order(options: Any, steps: An
 def test_an_algorithm_is_a_merger_an_optimiser_or_a_training(
     algorithm: Any, merger: Any, optimizer: Any, own: Any
 ) -> None:
-    aggregator, *rest = method_of(plan(algorithm=algorithm))
+    choices = resolve_choices(plan(algorithm=algorithm))
+    aggregator = aggregator_role(**choices.merging)
+    rest = choices.algorithm_spec, choices.own_algorithm
     found = aggregator["impl"]["merger"], aggregator.get("options", {}).get("optimizer"), *rest
     assert found == (merger, optimizer, own, None)
 
@@ -91,29 +96,37 @@ def test_an_algorithm_is_a_merger_an_optimiser_or_a_training(
         (steps_of, {"updates": "smal"}, "did you mean 'small'"),
         (steps_of, {"of": "rows", "epsilon": 1}, "write clients or records"),
         (steps_of, {"delta": 0.1}, "without 'epsilon'"),
-        (method_of, {"algorithm": {"type": "fedprox", "mu": 1}}, "write a name, or"),
-        (method_of, {"algorithm": {"options": {}}}, "write a name, or"),
-        (method_of, {"algorithm": "fedprx"}, "did you mean 'fedprox'"),
-        (method_of, {"algorithm": "math.pi"}, "is one object"),
-        (method_of, {"algorithm": {"type": "fedadam", "options": {"speed": 1}}}, "speed"),
-        (method_of, {"algorithm": "fedprox", "fit": "operator.add"}, "give 'fit' the parameter 'optimizer'"),
-        (method_of, {"algorithm": "fedprox", "fit": "operator.neg"}, "'fit' is called with the model"),
-        (method_of, {"algorithm": "fedprox", "script": "own.py"}, "a script makes these itself"),
-        (model_of, {}, "'model' is missing"),
-        (model_of, {"model": {"class": "mlp"}}, "name a class, and write its arguments"),
-        (model_of, {"model": "net.py"}, "is the file net.py"),
-        (model_of, {"model": "mlpp"}, "did you mean 'mlp'"),
-        (model_of, {"model": "mlp", "target": False}, "'data' have no labels"),
-        (model_of, {"model": "math.pi"}, "'model' is a float"),
-        (model_of, {"model": "math.pi", "model_args": {"a": 1}}, "on a model that is already made"),
-        (model_of, {"model": "mlp", "model_args": {"depth": 1}}, "'model_args' do not fit"),
-        (model_of, {"model": "mlp", "loss": "mse"}, "which has no such argument"),
-        (model_of, {"model": "mlp", "data": "texts.csv"}, "the data are texts"),
-        (model_of, {"model": LINEAR, "data": "texts.csv"}, "the data are texts"),
-        (model_of, {"model": LINEAR, "lr": 0.1}, "on an estimator"),
-        (model_of, {"model": "owner/name"}, "needs images or texts"),
-        (model_of, {"model": "gpt2", "data": "texts.csv", "loss": "mse"}, "on a pretrained model"),
-        (model_of, {"model": "gpt2", "data": "texts.csv", "optimizer": {"type": "sgd"}}, "has other keys"),
+        (resolve_choices, {"algorithm": {"type": "fedprox", "mu": 1}}, "write a name, or"),
+        (resolve_choices, {"algorithm": {"options": {}}}, "write a name, or"),
+        (resolve_choices, {"algorithm": "fedprx"}, "did you mean 'fedprox'"),
+        (resolve_choices, {"algorithm": "math.pi"}, "is one object"),
+        (resolve_choices, {"algorithm": {"type": "fedadam", "options": {"speed": 1}}}, "speed"),
+        (
+            resolve_choices,
+            {"algorithm": "fedprox", "fit": "operator.add"},
+            "give 'fit' the parameter 'optimizer'",
+        ),
+        (resolve_choices, {"algorithm": "fedprox", "fit": "operator.neg"}, "'fit' is called with the model"),
+        (resolve_choices, {"algorithm": "fedprox", "script": "own.py"}, "a script makes these itself"),
+        (rehearsed_model, {}, "'model' is missing"),
+        (rehearsed_model, {"model": {"class": "mlp"}}, "name a class, and write its arguments"),
+        (rehearsed_model, {"model": "net.py"}, "is the file net.py"),
+        (rehearsed_model, {"model": "mlpp"}, "did you mean 'mlp'"),
+        (rehearsed_model, {"model": "mlp", "target": False}, "'data' have no labels"),
+        (rehearsed_model, {"model": "math.pi"}, "'model' is a float"),
+        (rehearsed_model, {"model": "math.pi", "model_args": {"a": 1}}, "on a model that is already made"),
+        (rehearsed_model, {"model": "mlp", "model_args": {"depth": 1}}, "'model_args' do not fit"),
+        (rehearsed_model, {"model": "mlp", "loss": "mse"}, "which has no such argument"),
+        (rehearsed_model, {"model": "mlp", "data": "texts.csv"}, "the data are texts"),
+        (rehearsed_model, {"model": LINEAR, "data": "texts.csv"}, "the data are texts"),
+        (rehearsed_model, {"model": LINEAR, "lr": 0.1}, "on an estimator"),
+        (rehearsed_model, {"model": "owner/name"}, "needs images or texts"),
+        (rehearsed_model, {"model": "gpt2", "data": "texts.csv", "loss": "mse"}, "on a pretrained model"),
+        (
+            rehearsed_model,
+            {"model": "gpt2", "data": "texts.csv", "optimizer": {"type": "sgd"}},
+            "has other keys",
+        ),
     ],
     ids=range(26),
 )
@@ -125,14 +138,20 @@ def test_an_option_that_cannot_work_is_refused(part: Any, options: Any, error: s
 def test_a_model_gets_the_sizes_and_the_task_of_the_data() -> None:
     task = {"task": "classification", "outputs": 2}
     arguments = {"estimator": LINEAR, "features": 2, "classes": ["x", "y"], **task}
-    assert model_of(plan(model=LINEAR)) == {"class": "estimator", "constructor_args": arguments}
-    numbers = model_of(plan(model="sklearn.linear_model.SGDRegressor", data="numbers.csv"))[
+    assert rehearsed_model(plan(model=LINEAR)).element() == {
+        "class": "estimator",
+        "constructor_args": arguments,
+    }
+    numbers = rehearsed_model(plan(model="sklearn.linear_model.SGDRegressor", data="numbers.csv")).element()[
         "constructor_args"
     ]
     assert numbers.keys() == {"estimator", "features", "task", "outputs", "scale"}
     options = {"optimizer": {"type": "sgd", "options": {"momentum": 1}}, "model_args": {"rank": 2}}
     arguments = {"name": "gpt2", **task, "optimizer": "sgd", "optimizer_args": {"momentum": 1}, "rank": 2}
-    assert model_of(plan(model="gpt2", data="texts.csv", **options))["constructor_args"] == arguments
+    assert (
+        rehearsed_model(plan(model="gpt2", data="texts.csv", **options)).element()["constructor_args"]
+        == arguments
+    )
 
 
 def predictor(task: str, classes: str) -> Predictor:
@@ -219,12 +238,12 @@ def test_only_a_saved_model_with_common_data_is_described() -> None:
         return {"roles": {"server": {"coordinator": {"impl": impl}}}}
 
     saved, schema = {"class": "mlp", "serializer_destination": "model.npz"}, plan().schema.to_dict()
-    assert described(config({"class": "mlp"}, source="classes.csv")) is None
-    assert described(config(saved, source="$c[0-9].csv")) is None
-    assert described(config(saved, source="classes.csv"), read=False) is None
-    found = described(config(saved, source="absent", schema=schema), read=False)
+    assert describe_configured_model(config({"class": "mlp"}, source="classes.csv")) is None
+    assert describe_configured_model(config(saved, source="$c[0-9].csv")) is None
+    assert describe_configured_model(config(saved, source="classes.csv"), read=False) is None
+    found = describe_configured_model(config(saved, source="absent", schema=schema), read=False)
     assert (found["schema"], found["of_files"], "partial" in found) == (schema, False, False)
-    assert described(config(saved, source="classes.csv"))["partial"] is False
+    assert describe_configured_model(config(saved, source="classes.csv"))["partial"] is False
 
 
 def test_new_samples_do_not_need_the_transforms_for_training() -> None:

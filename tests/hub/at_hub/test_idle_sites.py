@@ -26,7 +26,7 @@ WORKING = replace(QUEUED, hosts={"north": "north"})
 
 def idle_north(schedule):
     sites = IdleSites(schedule.members)
-    schedule.check_in("north", CheckIn(backs_off=True), 0)
+    schedule.check_in("north", CheckIn(), 0)
     sites.grant_interval("north", Orders())
     return sites
 
@@ -37,18 +37,17 @@ def is_online_at(schedule, now):
 
 
 @pytest.mark.parametrize(
-    ("name", "backs_off", "runs", "interval_s"),
+    ("name", "runs", "interval_s"),
     [
-        ("north", True, [], LONGEST_IDLE_S),
-        ("north", True, [QUEUED, replace(WORKING, rests=True)], LONGEST_IDLE_S),
-        ("north", True, [QUEUED, WORKING], IDLE_S),
-        ("north", False, [], IDLE_S),
-        (HUB, True, [], IDLE_S),
+        ("north", [], LONGEST_IDLE_S),
+        ("north", [QUEUED, replace(WORKING, rests=True)], LONGEST_IDLE_S),
+        ("north", [QUEUED, WORKING], IDLE_S),
+        (HUB, [], IDLE_S),
     ],
 )
-def test_only_a_current_site_without_work_backs_off(name, backs_off, runs, interval_s):
+def test_only_a_site_without_work_backs_off(name, runs, interval_s):
     schedule = Schedule(0)
-    schedule.check_in(name, CheckIn(backs_off=backs_off), 0)
+    schedule.check_in(name, CheckIn(), 0)
     assert IdleSites(schedule.members).grant_interval(name, Orders(runs)) == interval_s
 
 
@@ -86,7 +85,7 @@ def test_an_answered_notice_is_not_repeated():
     schedule = Schedule(0)
     sites = idle_north(schedule)
     sites.record_notices(["north"], 20)
-    schedule.check_in("north", CheckIn(backs_off=True), 21)
+    schedule.check_in("north", CheckIn(), 21)
     sites.grant_interval("north", Orders())
     assert sites.unanswered(100) == []
 
@@ -118,4 +117,4 @@ def test_an_idle_site_reports_a_change_of_its_file_without_a_due_check_in(place,
     wait_until(lambda: place.alice.overview().devices)
     parts.paused = lambda: "its file of settings is invalid"
     wait_until(lambda: place.alice.overview().devices[0].state == "paused")
-    assert place.check_in(place.north, backs_off=True).interval_s == 1e6
+    assert place.check_in(place.north).interval_s == 1e6

@@ -14,9 +14,11 @@ from typing import Any
 
 import pytest
 
+import roleml
 from roleml.cli.main import main
 from roleml.core.actor.actor import BaseActor
 from roleml.core.context import ActorProfile, Context
+from roleml.core.role.exceptions import CallerError
 from roleml.hub.at_hub.role import Hub
 from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.site_requests import QUIET_S
@@ -26,9 +28,10 @@ from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.downloads import RunCopy
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.shown_notes import ShownNotes
+from roleml.hub.common.health import Code, hub_problems
 from roleml.hub.common.messages import HUB, HUB_ROLE, Activity, CheckIn, Orders, from_mapping
 from roleml.hub.common.status_text import device_table
-from roleml.hub.common.submission import Study, Submission
+from roleml.hub.common.submission import Study, Submission, _encode
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError
@@ -157,8 +160,10 @@ def test_only_devices_of_the_file_get_orders_and_submissions(place: Place) -> No
     (run,) = place.check_in(place.north).runs
     assert "bob is not among the 'devices'" in place.check_in(place.bob).refusal
     assert place.check_in(place.start("server", {"r": Probe()}).roles["r"]).refusal
-    found = [each.ask("get-submission", token=run.token) for each in (place.north, place.bob)]
-    assert (found, place.north.ask("get-submission", token="other")) == ([sent.pack(), None], None)
+    request = {"digest": run.digest, "offset": 0, "nbytes": 1 << 20}
+    assert place.north.ask("read-submission", **request)["piece"] == sent.pack()
+    assert place.bob.ask("read-submission", **request) is None
+    assert place.north.ask("read-submission", **request | {"digest": "other"}) is None
     assert [each.name for each in place.alice.overview().devices] == ["north"]
     place.settings = replace(place.settings, devices=[])
     wait_until(lambda: not place.alice.overview().devices)
@@ -350,19 +355,6 @@ def test_the_server_keeps_the_highest_min_count_of_a_site_also_after_a_restart(p
     assert min_counts() == {"north": 7}
 
 
-def test_the_server_learns_the_oldest_version_of_a_site_with_min_count(place: Place) -> None:
-    def old_versions() -> dict[str, str]:
-        return place.check_in(place.hub.roles["machine"]).runs[0].old_versions
-
-    place.alice.submit(submission())
-    place.accept(place.north)
-    wait_until(lambda: place.alice.view(1).state == "running")
-    for version, oldest in [("1.1.0", None), ("1.0.0", "1.0.0"), ("0.4.0", "0.4.0"), ("1.1.0", "0.4.0")]:
-        place.check_in(place.north, min_count=5, version=version, knows_identifiers=True)
-        place.alice.submit(submission())  # returns when the hub has decided
-        assert old_versions().get("north") == oldest
-
-
 @pytest.mark.parametrize("flags", [[], ["--broker"]])
 def test_status_shows_what_the_holder_of_an_invitation_may_see(
     place: Place, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], flags: list[str]
@@ -417,17 +409,63 @@ def test_the_result_names_a_site_that_is_off_unless_it_works_only_for_others(
     assert (list(map(str, notes.caveats)), view.warnings, list(notes.lines)) == (expected, expected, [])
 
 
-def test_a_key_that_only_the_hub_needs_reaches_it_and_is_never_ignored(place, monkeypatch):
+def test_a_key_that_only_the_hub_needs_reaches_it(place):
     config = {"federated": {"data": "patients", "model": "mlp", "schema": schema(), "per_round": 2}}
     sent = Draft(Path("run.yaml"), config).with_fleet({"open": True, "draw_seed": 7}).submission()
     assert place.hub.roles[HUB]._hub.schedule.tickets[place.alice.submit(sent)].fleet.draw_seed == 7
 
-    later = Submission.of(replace(sent.study, hub_keys={"teleport": True}))
-    assert Submission.unpack(later.pack(), at_site=True).study.fleet == sent.study.fleet
-    with pytest.raises(CommandError, match="the hub needs a later RoleML for teleport"):
-        place.alice.submit(later)
 
-    call_task = place.alice.call_task
-    monkeypatch.setattr(place.alice, "call_task", lambda hub, _, args: call_task(hub, "unknown", args))
-    with pytest.raises(CommandError, match=r"'draw_seed' needs RoleML 1\.2\.0 or later at the hub"):
-        place.alice.submit(sent)
+class TestOtherMajorRelease:
+    OLD_SITE = "north runs RoleML 1.5.0; upgrade it to 2.0 or later"
+    OLD_HUB = "the hub runs RoleML 1.5.0; upgrade it to 2.0 or later"
+
+    @pytest.fixture
+    def hub_version(self, monkeypatch):
+        """Return a list with the version that the hub tells."""
+        version = ["1.5.0"]
+        monkeypatch.setattr("roleml.hub.at_hub.site_requests.version_with_commit", lambda: version[0])
+        return version
+
+    def test_an_old_site_is_shown_as_paused_and_delays_no_run(self, place):
+        orders = place.check_in(place.north, version="1.5.0")
+        assert (orders.refusal, orders.runs) == (self.OLD_SITE, [])
+        overview = place.alice.overview()
+        assert [(each.state, each.detail) for each in overview.devices] == [("paused", self.OLD_SITE)]
+        assert {each.code for each in hub_problems(overview, {}, 0)} == {Code.SITE_PAUSED, Code.OLD_VERSION}
+
+        west = place.join("west")
+        place.alice.submit(submission())
+        assert place.check_in(place.north, version="1.5.0").runs == []
+        place.accept()
+        wait_until(lambda: west.wanted)
+        assert place.alice.view(1).hosts == {"c1": "west"}
+
+    def test_an_old_site_with_a_run_gets_no_orders_that_would_delete_its_checkpoints(self, place):
+        place.alice.submit(submission())
+        place.accept(place.north)
+        wait_until(lambda: place.alice.view(1).state == "running")
+        (run,) = place.check_in(place.north).runs
+        with pytest.raises(CallerError, match=self.OLD_SITE):
+            place.check_in(place.north, version="1.5.0")
+        assert self.OLD_SITE in place.alice.view(1).waiting["north"]
+        assert place.check_in(place.north, version=roleml.__version__).runs == [run]
+
+    def test_a_site_waits_for_the_upgrade_of_its_hub(self, place, hub_version, caplog, monkeypatch):
+        monkeypatch.setattr("roleml.hub.at_site.device.IDLE_S", 0.02)
+        caplog.set_level(logging.INFO, "roleml.hub")
+        place.join("west")
+        wait_until(lambda: self.OLD_HUB in caplog.messages)
+        assert place.alice.overview().devices == []
+        hub_version[0] = roleml.__version__
+        wait_until(lambda: "west stands by" in caplog.messages)
+
+    def test_a_user_submits_nothing_to_an_old_hub(self, place, hub_version):
+        with pytest.raises(CommandError, match=self.OLD_HUB):
+            place.alice.submit(submission())
+        assert place.alice.overview().runs == []
+
+    def test_the_submission_of_an_old_user_is_refused(self, place):
+        content = _encode(asdict(Study("study", CONFIG, ["c1"])))
+        with pytest.raises(CommandError, match=r"alice runs RoleML 1\.x or earlier; upgrade it to 2\.0"):
+            place.alice.submit(Submission(content))
+        assert place.alice.overview().runs == []

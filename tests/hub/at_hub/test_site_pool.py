@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import roleml
 from roleml.hub.at_hub.audience import SiteAudience
 from roleml.hub.at_hub.consent import sites_in_dispute
 from roleml.hub.at_hub.idle_sites import IdleSites
 from roleml.hub.at_hub.schedule import Schedule
-from roleml.hub.at_hub.site_pool import TOO_OLD
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.views import device_views, run_view
 from roleml.hub.at_user.watching import watch
@@ -34,7 +34,7 @@ from roleml.hub.execution.network import Network
 from roleml.hub.ui.hub_pages import overview_page
 from roleml.library.conductor.fleet import FleetOptions
 
-NEW = CheckIn("1.1.0", max_runs=4, knows_open_runs=True, knows_identifiers=True, backs_off=True, revision="")
+NEW = CheckIn(roleml.__version__, max_runs=4)
 
 
 class Fleet(Schedule):
@@ -223,19 +223,17 @@ def test_each_site_that_cannot_take_part_is_counted_with_its_reason():
     fleet.tell("pi4", verdicts={}, unapproved=[token])
     fleet.tell("pi5", parts={token: Activity("failed", f"{TIME_IS_UP} after 1 day")})
     fleet.tell("pi6", parts={token: Activity("failed", "its process died")})
-    fleet.tell("pi7", verdicts={}, version="1.0.0", knows_open_runs=False)
+    fleet.tell("pi7", verdicts={}, version="1.5.0", paused="pi7 runs RoleML 1.5.0")
     fleet.remove("pi8")
     fleet.settle()
-    assert fleet.orders("pi7").runs == []
     view = run_view(fleet, ticket, 0.0)
     assert progress_cells(view)[2] == "2 of 9 sites available"
     assert explain_state(view) == [
-        "2 of 9 sites available; 1 offline; 1 paused; 1 refused the run; 1 without the owner's approval; "
-        "1 failed; 1 with RoleML older than 1.1.0; 1 past the owner's time limit for a run ('max_seconds')",
+        "2 of 9 sites available; 1 offline; 2 paused; 1 refused the run; 1 without the owner's approval; "
+        "1 failed; 1 past the owner's time limit for a run ('max_seconds')",
         "pi3: it has no data named 'readings'",
         f"pi5: {TIME_IS_UP} after 1 day",
         "pi6: its process died",
-        f"pi7: {TOO_OLD}",
     ]
     fleet.end(ticket, "finished", "", 0.0)
     ended = run_view(fleet, from_mapping(Ticket, asdict(ticket)), 0.0)
@@ -255,14 +253,6 @@ def test_a_run_pauses_while_too_few_are_online_and_ends_only_if_too_few_can_ever
         assert ticket.state == "running"
         fleet.tell(name, verdicts={ticket.token: "its owner has stopped the run"})
     assert (ticket.state, ticket.reason) == ("failed", "it needs 2 sites, and 1 can take part")
-
-
-def test_a_fleet_of_earlier_releases_refuses_the_run():
-    fleet = Fleet(2)
-    for name in fleet.names:
-        fleet.tell(name, version="1.0.0", knows_open_runs=False)
-    ticket = fleet.submit()
-    assert (ticket.state, ticket.refusals) == ("refused", dict.fromkeys(fleet.names, TOO_OLD))
 
 
 def test_only_a_higher_min_count_of_a_willing_site_restarts_the_server():

@@ -57,8 +57,9 @@ class Site:
         self.runs, self.packed, self.told = {}, {}, {}
 
     def _answer(self, _: Any, channel: str, args: Any) -> Any:
-        if channel == "get-submission":
-            return self.packed[args["token"]]
+        if channel == "read-submission":
+            packed = self.packed[args["digest"]]
+            return {"piece": packed[args["offset"] :], "total": len(packed)}
         self.told = args["told"]
         return asdict(Orders(list(self.runs.values())))
 
@@ -70,7 +71,7 @@ class Site:
         key = Path("keys/alice.key") if signed else None
         token = str(len(self.runs) + 1)
         self.packed[token] = Draft.read(Path("study.yaml"), key, {}, {}, purpose).submission().pack()
-        self.runs[token] = Assignment(int(token), "alice", token, candidates=sites.split())
+        self.runs[token] = Assignment(int(token), "alice", token, candidates=sites.split(), digest=token)
         return self.check_in()["verdicts"].get(token)
 
     def check_in(self) -> dict[str, Any]:

@@ -79,12 +79,13 @@ def submitted(config: Any, said: list[str] | None = None, key: Path | None = KEY
         (RUN | {"experiment": COMMANDS, "fleet": {"elastic": False}, "wait_for_members_s": 5}, False),
     ],
 )
-def test_only_the_new_kinds_of_run_need_the_feature(config: Any, is_live: bool) -> None:
+def test_lists_of_actors_and_elastic_runs_and_runs_without_commands_are_live(
+    config: Any, is_live: bool
+) -> None:
     said: list[str] = []
     study = submitted(config, said)
-    assert (study.is_live, bool(study.needs), bool(said)) == (is_live, is_live, is_live)
+    assert (study.is_live, bool(said)) == (is_live, is_live)
     assert study.experiment(HOSTS).commands is not None  # nobody can type any
-    assert study.config["fleet"].get("elastic") is not False  # an earlier hub would reject the key
     assert study.own_keys == {}
 
 

@@ -87,7 +87,6 @@ def test_the_refusal_comes_before_the_study_of_the_sites():
 def test_other_options_are_accepted_and_no_metric_chooses_a_round(options, cohort):
     accepted = Submission.unpack(draft(**options).submission().pack()).study
     assert cohort_size(accepted.config) == cohort
-    assert "open runs" in accepted.needs
     assert "metric" not in value_at(accepted.config, *COORDINATOR, "options")
 
 

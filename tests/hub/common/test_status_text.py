@@ -85,9 +85,7 @@ def running(server: Activity, north: Activity, paused: str = "") -> tuple[Schedu
     ticket = Ticket(1, "alice", "study", "", FleetOptions(), ["c1"], "t", "running", began=10)
     schedule.tickets[1], ticket.hosts = ticket, {"c1": "north"}
     schedule.check_in(HUB, CheckIn(parts={"t": server}), 20)
-    schedule.check_in(
-        "north", CheckIn("0.4", ["gpu"], paused=paused, parts={"t": north}, knows_identifiers=True), 20
-    )
+    schedule.check_in("north", CheckIn("0.4", ["gpu"], paused=paused, parts={"t": north}), 20)
     return schedule, ticket
 
 

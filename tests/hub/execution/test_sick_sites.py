@@ -76,7 +76,6 @@ def test_a_continued_run_names_the_column_of_a_new_spike_but_not_its_site(
 
     inheriting = Draft(Path("run.yaml"), {"federated": options}).with_fleet({}).submission().study
     assert inheriting.predictor["options"]["valid"] == VALID
-    assert "valid" in inheriting.needs
 
 
 @pytest.mark.parametrize(

@@ -359,7 +359,9 @@ def test_weights_are_covered_by_the_signature_and_named_without_paths(sites: Sit
     with pytest.raises(ValueError, match="have not come with a submitted run"):
         WithSentWeights(dict, str(trained.folder / "model.npz"))()
     with pytest.raises(ValueError, match="needs a later RoleML for teleport"):
-        Submission.unpack(Submission.of(replace(submission.study, needs=["teleport"])).pack())
+        Submission.unpack(
+            Submission.of(replace(submission.study, needs=["teleport (version 99.1.0)"])).pack()
+        )
 
 
 def test_the_hub_stores_large_submissions_in_chunks(tmp_path: Path) -> None:

@@ -294,7 +294,10 @@ def test_a_device_without_rules_also_censors_its_errors(sites: Sites) -> None:
 def test_a_device_judges_its_runs_again_when_a_rule_changes(sites: Sites) -> None:
     (sites.folder / "study.yaml").write_text(yaml.safe_dump(statistics()))
     run, packed = Assignment(1, "alice", "t"), read_submission(sites.folder / "study.yaml").pack()
-    answers = {"check-in": asdict(Orders(runs=[run])), "get-submission": packed}
+    answers = {
+        "check-in": asdict(Orders(runs=[run])),
+        "read-submission": {"piece": packed, "total": len(packed)},
+    }
     settings = Mock(return_value=sites.settings("north", {"min_count": 5}))
     device = Device(settings, Mock(**{"paused.return_value": "", "activities.return_value": {}}))
     device.call = lambda _, channel, __: answers[channel]

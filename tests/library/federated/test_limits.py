@@ -11,8 +11,9 @@ import numpy as np
 import pytest
 
 from roleml.core.role.exceptions import ChannelNotFoundError
-from roleml.library.federated.aggregate_protocol import Neighbours
+from roleml.library.federated.aggregate_protocol import AggregateProtocol
 from roleml.library.federated.coordinator import FLCoordinator
+from roleml.library.federated.server_roles import ServerRoles
 from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.library.scoring.tally import Tally
 from tests.actors import at
@@ -131,7 +132,7 @@ def test_impossible_counts_of_a_client_are_refused(name: str, right: Any, wrong:
             Tally(["f1"]).add(message)
 
 
-def beside(parameters: Any, answer: Any = None) -> tuple[Neighbours, Mock]:
+def beside(parameters: Any, answer: Any = None) -> tuple[ServerRoles, Mock]:
     """Return roles whose channels all have these parameters, and give this answer."""
     role = Mock(
         ctx=Mock(group_trainers={}),
@@ -139,9 +140,9 @@ def beside(parameters: Any, answer: Any = None) -> tuple[Neighbours, Mock]:
         call=Mock(return_value=answer),
         _clients=Mock(removals=Mock(return_value=0)),
     )
-    neighbours = Neighbours(role)
-    neighbours.ask()
-    return neighbours, role
+    roles = ServerRoles(role)
+    roles.ask()
+    return roles, role
 
 
 @pytest.mark.parametrize(
@@ -156,8 +157,8 @@ def beside(parameters: Any, answer: Any = None) -> tuple[Neighbours, Mock]:
 def test_a_round_counts_on_the_choice_of_a_selector_unless_clients_were_missing(
     parameters: Any, wanted: Any, away: Any, asked: Any, number: int
 ) -> None:
-    neighbours, role = beside(parameters, [A, A])
-    assert (neighbours.select_first(wanted, 4, away)[1], role.call.call_args.args[2]) == (number, asked)
+    roles, role = beside(parameters, [A, A])
+    assert (roles.select_first(wanted, 4, away)[1], role.call.call_args.args[2]) == (number, asked)
 
 
 @pytest.mark.parametrize(("answer", "weight", "used"), [({"weight": 2}, 5, 2), ({}, 5, 5), (None, 0, 1)])
@@ -166,20 +167,21 @@ def test_a_model_has_the_weight_that_the_aggregator_says(answer: Any, weight: fl
 
 
 def test_an_aggregator_that_cannot_merge_one_by_one_is_asked_again_in_the_next_run() -> None:
-    neighbours, role = beside(["size"], "it is special")
+    roles, role = beside(["size"], "it is special")
     for _ in range(2):
-        neighbours.begin({"mean": 1, "size": 2, "other": 3})
+        roles.begin({"mean": 1, "size": 2, "other": 3})
     assert (role.call.call_args_list[0].args[2], role.call.call_count) == ({"size": 2, "mean": 1}, 2)
-    assert neighbours.why_aggregate([A]) == "it is special"
-    neighbours.ask()
-    assert neighbours.why_aggregate([A]) is None
+    assert roles.why_aggregate([A]) == "it is special"
+    roles.ask()
+    assert roles.why_aggregate([A]) is None
 
 
 def test_clients_are_asked_for_their_task_and_their_size_until_they_have_answered() -> None:
-    neighbours, role = beside(None)
+    roles, role = beside(None)
     role.base.parameters.side_effect = [[[], TimeoutError()], [ChannelNotFoundError("")]]
     role.base.reports_of = lambda *_: {"b": {"roles": {"trainer": {"tasks": ["train"]}}}}
-    assert [neighbours.why_aggregate([A, B]) for _ in range(2)] == [None, "b/trainer has no task 'train2'"]
+    assert [roles.why_aggregate([A, B]) for _ in range(2)] == [None, "b/trainer has no task 'train2'"]
     role.call_group.return_value = [(A, 5), (B, 0)]
-    assert [neighbours.without_samples([A, B]) for _ in range(2)] == [{B}] * 2
+    protocol = AggregateProtocol(roles)
+    assert [protocol.without_samples([A, B]) for _ in range(2)] == [{B}] * 2
     assert role.call_group.call_args.args[0] == [B]

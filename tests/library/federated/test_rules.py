@@ -16,6 +16,7 @@ from roleml.library.algorithms import FedBN, LocalTraining, Scaffold, make_algor
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.rounds.clients.answers import Answer
 from roleml.library.rounds.clients.deadline import RoundDeadline
+from roleml.library.rounds.clients.participation import sizes
 from roleml.library.rounds.metrics import (
     failed_loss,
     lower_is_better,
@@ -26,7 +27,7 @@ from roleml.library.rounds.metrics import (
 )
 from roleml.library.rounds.results.evaluation import Measuring
 from roleml.library.rounds.results.stopping import Goal, Progress
-from roleml.library.rounds.round import Round, sizes
+from roleml.library.rounds.round import Round
 from roleml.library.rounds.schedules import Schedule
 from roleml.library.rounds.sums.secure_sums import checked_receipt
 from roleml.library.secure.messages import KEY_BYTES, Field, PublicKeys, Receipt

@@ -17,7 +17,6 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 import roleml.essentials as rml
 from roleml.core.logs import logged_warnings
 from roleml.library.algorithms.fedprox import near
-from roleml.library.models.torch import compat
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.stacks import check as stack_check
 from roleml.library.models.torch.stacks import stacking
@@ -288,11 +287,11 @@ def test_the_log_says_once_why_models_are_not_stacked(make: Any, reason: str, ca
 def test_large_models_are_not_stacked(caplog: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stacking, "MOST_PARAMETERS", 72)  # the size of the network
     assert Stacker().start(Model()) is not None
-    assert compat.pays(plain())
-    assert compat.pays(nn.LazyLinear(99))
+    assert not stacking.is_large(plain())
+    assert not stacking.is_large(nn.LazyLinear(99))
     monkeypatch.setattr(stacking, "MOST_PARAMETERS", 71)
     assert Stacker().start(Model()) is None
-    assert not compat.pays(plain())
+    assert stacking.is_large(plain())
     assert "a stack is slower for models with more than 71" in caplog.text
 
 
@@ -302,12 +301,6 @@ def test_a_cancelled_task_ends_the_stack() -> None:
     cancellation.cancel()
     with pytest.raises(rml.TaskCancelledError), cancellation.here():
         stacker.train(epochs)
-
-
-def test_the_released_function_trains_one_model() -> None:
-    model, expected = Model(seed=0), Model(seed=0)
-    metrics = compat.batching.train(model.module, model.optimizer, model.criterion, DATA[1], "cpu")
-    assert metrics == expected.train(DATA[1])
 
 
 def test_a_module_with_a_state_in_a_closure_is_refused():

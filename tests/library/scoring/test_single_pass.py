@@ -16,7 +16,6 @@ from sklearn.metrics import f1_score, r2_score
 from torch import nn
 
 from roleml import federated
-from roleml.hub.at_user.needed_features import needed_features
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.results.evaluation import Evaluation, Measuring
@@ -125,21 +124,6 @@ def test_the_sums_of_images_are_few_and_join_the_columns_of_an_earlier_site() ->
     assert total.scores()["r2"] == pytest.approx(r2_score(y.ravel(), x.ravel()))
     with pytest.raises(ValueError, match="no valid counts"):
         total.add({"sums": np.array([[0, 1e12, 1]])})
-
-
-@pytest.mark.parametrize(
-    ("updates", "outputs", "is_needed"),
-    [(["secure-sum"], 64, True), (["secure-sum"], 2, False), ([], 64, False)],
-)
-def test_only_a_sum_of_image_scores_needs_current_sites(updates: Any, outputs: int, is_needed: bool) -> None:
-    reading = {"source": "scans", "schema": {"shape": [3, 8, 8], "target_mean": [0.0] * outputs}}
-    roles = {
-        "server": {
-            "coordinator": {"class": "coordinator", "options": {"scores": ["mae"], "updates": updates}}
-        },
-        "north": {"trainer": {"class": "epoch", "impl": {"dataset": {"constructor_args": reading}}}},
-    }
-    assert ("scores of images" in needed_features({"roles": roles}, None, has_weights=False)) == is_needed
 
 
 def test_the_intervals_of_images_need_no_memory_for_their_pixels() -> None:

@@ -79,13 +79,13 @@ def _user_keys_called(
 ) -> list[str]:
     """Return the dotted paths of the user's keys that have the name of the option `name`.
 
-    If the file has none, these are the arguments with that name which its classes have, but it does not set.
+    If the file sets neither such a key nor the option, these are the arguments of its classes with that name.
     A key that one of the `other_names` in `--set` changes does not count.
     """
     section_name = form_of(config).name
     keys = _settable_keys(config)
     namesakes = [key for key in keys if key.names[-1] == name and key.names != (section_name, name)]
-    if not namesakes:
+    if not namesakes and config[section_name].get(name) is None:
         with importing_from(sources):
             namesakes = list(unset_arguments(name, keys))
     return [
