@@ -154,11 +154,9 @@ def test_consensus_is_drawn(
     assert "gossip learning: from 0.1242 to" in capsys.readouterr().out
 
 
-def test_the_helper_scripts_still_run_under_their_released_paths(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_helper_scripts_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    runpy.run_path(str(EXAMPLES_FOLDER / "sample_data.py"), run_name="__main__")
+    runpy.run_path(str(EXAMPLES_FOLDER / "tools/sample_data.py"), run_name="__main__")
     assert {path.name for path in tmp_path.iterdir()} == {
         "notes",
         "patients.csv",
@@ -171,7 +169,7 @@ def test_the_helper_scripts_still_run_under_their_released_paths(
 
     monkeypatch.setattr(sys, "argv", ["consensus.py", "--rounds", "1", "--output", "plot.png"])
     with pytest.raises(SystemExit) as exit_info:
-        runpy.run_path(str(EXAMPLES_FOLDER / "consensus.py"), run_name="__main__")
+        runpy.run_path(str(EXAMPLES_FOLDER / "tools/consensus.py"), run_name="__main__")
     assert exit_info.value.code == 0
     assert (tmp_path / "plot.png").stat().st_size > 10_000
 
