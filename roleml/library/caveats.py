@@ -281,13 +281,11 @@ _TEXTS = {
     ),
     CaveatKind.LAYERS_OF_TWO_ROUNDS: (
         "the personal models combine the shared weights of the best round with the personal layers of the "
-        "last one, and may be far worse than either round; repeat the run with RoleML 1.1.0 or later, which "
-        "a hub needs too"
+        "last one, and may be far worse than either round; repeat the run"
     ),
     CaveatKind.BEST_LAYERS_MISSING: (
         "the result is the last round, although round {reason} was better, since {sites} could not evaluate "
-        "with the personal layers of that round. A client keeps them only if it is online in that round, and "
-        "has RoleML 1.2.0 or later"
+        "with the personal layers of that round. A client keeps them only if it is online in that round"
     ),
     CaveatKind.PERSONAL_MODELS_OF_OTHER_ROUND: (
         "the clients' personal models are from round {reason}, so these scores do not describe them; "

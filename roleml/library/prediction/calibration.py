@@ -33,7 +33,7 @@ DEFAULT_QUANTILE = 0.99
 OWN = ""
 MEASURE_OWN = "pass rows of its normal operation as federated.load(..., reference=...) or --reference"
 _FORMAT = 1
-#: the format with `Calibration.series`, which earlier releases must refuse
+#: the format with `Calibration.series`
 _FORMAT_WITH_SERIES = 2
 
 

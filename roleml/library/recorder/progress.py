@@ -390,7 +390,7 @@ class Tracker:
 
 
 def _passes_in(actor: str, report: Mapping[str, Any]) -> list[PassState]:
-    """Return the well-formed passes in an actor's report. Earlier releases report none."""
+    """Return the well-formed passes in an actor's report. Another implementation may report none."""
     passes = []
     reported = report.get("passes")
     for each in reported if isinstance(reported, list) else ():

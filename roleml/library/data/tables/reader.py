@@ -15,8 +15,6 @@ from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Piece
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import without
 from roleml.library.data.tables.column_guesses import (
-    IMAGE_SUFFIXES,
-    TARGETS,
     guess_inputs,
     guess_target,
     guess_text_column,
@@ -45,8 +43,6 @@ from roleml.library.data.tables.text_columns import (
 )
 from roleml.library.data.tables.word_lists import check_sentences_as_clients, check_word_tags, list_warnings
 from roleml.shared.errors import option_error
-
-__all__ = ["IMAGE_SUFFIXES", "TARGETS", "TableSource", "read_tables"]  # released under this path
 
 _BOOLEAN_VALUES = {"true": 1, "yes": 1, "false": 0, "no": 0, None: np.nan}
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from roleml.shared.signatures import signature_of
 
-#: The values of `corrects` in `Consensus` that make the rounds a solver. Earlier sites read them as True.
+#: The values of `corrects` in `Consensus` that make the rounds a solver.
 FOR_ALL_ROUNDS = "for all rounds"
 UNTIL_CONVERGED = "until converged"
 #: the reason why the option `downloads` is refused for an estimator without `partial_fit`
