@@ -15,7 +15,6 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from roleml.cli.main import main
 from roleml.cli.prometheus.hub_collector import HubCollector, visible_overview
-from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.hub.common.messages import HUB, Activity, DeviceView, Overview, RunView
 from roleml.hub.site_rules.settings import HubSettings
 from roleml.library.recorder.progress import Progress
@@ -200,17 +199,6 @@ def test_a_scrape_does_not_keep_an_unattended_run_alive(place, monkeypatch):
     attendance.assert_not_called()
     place.alice.overview()
     attendance.assert_called_once()
-
-
-def test_an_earlier_hub_is_asked_for_its_overview(place, monkeypatch):
-    def call_of_earlier_hub(target, service, args, call=place.alice.call):
-        if service == "peek-overview":
-            raise ChannelNotFoundError(service)
-        return call(target, service, args)
-
-    place.alice.submit(test_role.submission())
-    monkeypatch.setattr(place.alice, "call", call_of_earlier_hub)
-    assert value(seen_by(place.alice), "roleml_hub_runs", state="queued") == 1
 
 
 def test_an_offline_hub_is_reported_once_and_found_again(place, caplog):

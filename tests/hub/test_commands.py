@@ -21,7 +21,7 @@ import yaml
 from roleml.cli.main import main
 from roleml.core.context import RoleInstanceID
 from roleml.hub.at_user.client import HubClient
-from roleml.hub.common.messages import DeviceView, Overview, RunView
+from roleml.hub.common.messages import DeviceView, Overview, RunChanges, RunView
 from roleml.hub.common.status_text import device_table, run_table
 from roleml.hub.common.submission import Submission
 from roleml.hub.site_rules.proposal import readings_in
@@ -46,7 +46,7 @@ class Scripted(HubClient):
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
-        self._gets_notices = False
+        self._is_listening = True  # it has no actor
         self.folder, self.is_online = folder, True
         self.states: list[RunView | BaseException] = [RUNNING]
         self.orders: list[Any] = []
@@ -70,6 +70,8 @@ class Scripted(HubClient):
         state = self.states.pop(0) if self.states[1:] else self.states[0]
         if isinstance(state, BaseException):
             raise state
+        if service == "follow-run":
+            return asdict(RunChanges(asdict(state), interval_s=0))
         return asdict(Overview("alice", [state], DEVICES))
 
     def record(self, warning: str = "late") -> None:

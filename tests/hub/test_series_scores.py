@@ -249,7 +249,7 @@ def test_a_site_without_the_terms_leaves_the_run_without_these_scores(
     assert night.run.returned["clients.test_loss.count"] == 2
     assert not [name for name in night.run.returned if "seasonal" in name or "flagged" in name]
     assert kind in kinds_of(night)
-    assert "RoleML 1.3.0 or later" in summary_of(night)
+    assert "since a site did not" in " ".join(summary_of(night).split())
 
 
 def test_a_hub_hides_shares_that_tell_a_small_total_or_one_site(impose: Any) -> None:

@@ -29,7 +29,7 @@ _adding_listener = threading.Lock()
 
 
 def send_notice(sender: Role, actor: str, kind: str = NEWS) -> None:
-    """Send a notice without waiting. The addressee must have a release that knows notices."""
+    """Send a notice without waiting."""
     mailbox = _mailbox_of_role(sender)
     source = (mailbox.name, "")
     with suppress(MsgConnectionError):

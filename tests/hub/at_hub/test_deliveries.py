@@ -7,7 +7,6 @@ import json
 import sys
 import time
 from dataclasses import replace
-from pathlib import Path
 from types import SimpleNamespace
 
 import numpy as np
@@ -23,11 +22,9 @@ from roleml.hub.at_hub.download_turns import MOST_TURNS, STALLED_S, DownloadTurn
 from roleml.hub.at_hub.store import Folder, stored_state
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.deliverable import require_deliverable
-from roleml.hub.at_user.packing import Draft, read_submission
-from roleml.hub.at_user.shown_notes import ShownNotes
-from roleml.hub.at_user.submitting import Preparation
+from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.delivery import REFUSED, STORED, Receipt
-from roleml.hub.common.messages import HUB_ROLE, Activity, Assignment, Overview, SiteModel
+from roleml.hub.common.messages import HUB_ROLE, Activity, Assignment, SiteModel
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.status_text import device_table, run_table
@@ -490,14 +487,6 @@ def test_a_run_with_personal_models_is_rejected(fact):
     study = Study("nightly", {"fleet": {"deliver_as": "wear"}}, [], predictor=fact)
     with pytest.raises(CommandError, match="each site gets a personal model"):
         require_deliverable(study, ())
-
-
-def test_an_earlier_hub_is_rejected_before_any_study(trained, place, monkeypatch):
-    monkeypatch.setattr(place.alice, "overview", lambda: Overview("alice"))
-    draft = Draft.read(Path(write_run(trained)), None, {}, {})
-    assert "deliver_as" not in draft.as_study({"data": "t.csv"}).config["fleet"]
-    with pytest.raises(CommandError, match=r"'deliver_as' needs RoleML 1\.1\.0 or later at the hub"):
-        Preparation(draft, ShownNotes(print)).complete(place.alice)
 
 
 def test_a_long_reason_is_cut_after_a_word():

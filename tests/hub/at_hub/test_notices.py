@@ -87,8 +87,6 @@ def test_only_a_site_with_changes_gets_a_notice_and_only_one():
     audience, keys, busy = SiteAudience(), {"north": "k"}, Orders([Assignment(1, "alice", "a")])
     for name in ("north", "south"):
         answer(audience, Orders(), Orders(keys=keys), name)
-    for _ in range(2):
-        assert audience.answer("earlier", CheckIn(), busy, "") == busy
     orders = {"north": busy, "south": Orders()}
     notified = [audience.take_outdated(orders.get, each) for each in (keys, keys, {})]
     assert notified == [["north"], [], ["south"]]

@@ -30,6 +30,7 @@ from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.common.health import Code, hub_problems
 from roleml.hub.common.messages import HUB, HUB_ROLE, Activity, CheckIn, Orders, from_mapping
+from roleml.hub.common.notices import NEWS, listen_for_notices
 from roleml.hub.common.status_text import device_table
 from roleml.hub.common.submission import Study, Submission, _encode
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
@@ -72,12 +73,15 @@ class Place(Actors):
             self.start(name, {"r": HubClient()}, cls=BaseActor).roles["r"]
             for name in ("alice", "bob", "carol", "dave", "north")
         )
+        for role in (self.bob, self.dave, self.north):  # they may check in as sites
+            listen_for_notices(role, NEWS, lambda _: None)
         self.start_hub()
 
     def start_hub(self) -> None:
         hub = Hub(lambda: self.settings, Store([Folder(self.folder / "queue")]), self.folder / "runs")
         hub.restore()
         self.hub = self.start(HUB, {HUB: hub, "machine": Probe()}, cls=BaseActor)
+        listen_for_notices(self.hub.roles["machine"], NEWS, lambda _: None)
 
     def restart(self) -> None:
         self.hub.stop()

@@ -41,7 +41,7 @@ def open_run(**options):
 
 def order(site, *, rests):
     """Give a site the hub's order for its first run, and return the runs that it passes to its supervisor."""
-    site.runs["1"] = Assignment(1, "alice", "1", {"north": "north"}, rests=rests)
+    site.runs["1"] = Assignment(1, "alice", "1", {"north": "north"}, digest="1", rests=rests)
     site.check_in()
     return [run.rests for run, _ in site.supervisor.want.call_args.args[0]]
 

@@ -229,7 +229,7 @@ def test_a_script_and_a_survey_can_be_tried(capsys: pytest.CaptureFixture[str]) 
     options = network_run(reader="owners_reader.read", schema=None, classes=["no", "yes"])
     draft = Draft(Path("study.yaml"), options, key_file=Path("keys/alice.key")).with_fleet({})
     site.packed["2"] = survey_submission(draft).pack()
-    site.runs["2"] = Assignment(2, "alice", "2")
+    site.runs["2"] = Assignment(2, "alice", "2", digest="2")
     site.check_in()
     assert main(["runs", "north", "--try", "2"]) == 0
     assert '"shape": [1]' in capsys.readouterr().out
