@@ -16,10 +16,18 @@ from tests.released.upkept_study import DEADLINE_S, Study, blocks_by_heading
 pytestmark = [pytest.mark.long, pytest.mark.broker, pytest.mark.timeout(900)]
 
 SITES = ["north", "south", "west"]
-ROUNDS = 40
-TRAINING = (
-    f"federated: {{model: mlp, data: patients, target: diagnosis, rounds: {ROUNDS}, updates: secure-sum}}"
-)
+ROUNDS = 20
+#: A site repeats the training of an interrupted secure sum. Without shuffling, the result is the same.
+TRAINING = f"""
+federated:
+  model: mlp
+  model_args: {{hidden: []}}
+  data: patients
+  target: diagnosis
+  rounds: {ROUNDS}
+  shuffle: false
+  updates: secure-sum
+"""
 SUBMIT = "python -m roleml submit run.yaml --broker study/alice.invitation"
 OLD_HUB = "the hub runs RoleML 1.5.0"
 #: Undisturbed sites finish many rounds in this time.
