@@ -108,11 +108,6 @@ def observer_name() -> str:
     return f"observer-{host}-{os.getpid()}"
 
 
-def is_default_name(actor: str) -> bool:
-    """Return true for a name that `observer_name` gives."""
-    return re.fullmatch(r"observer-.+-\d+", actor) is not None
-
-
 def reachable_broker(broker: str | None) -> str:
     """Return the broker to use. Raises CommandError if it does not connect processes."""
     url = chosen_broker(broker)

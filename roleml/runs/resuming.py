@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.library.frameworks.scikit_learn.options import FOR_ALL_ROUNDS, UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
+from roleml.library.rounds.metrics import mode_of
 from roleml.library.rounds.schedules import Schedule, is_on_demand, needs_function
 from roleml.names import SHORT_NAMES
 from roleml.runs.compare.differences import MISSING, differing_settings, format_distinctly, relevant_settings
@@ -160,6 +161,8 @@ class Saved:
                 continue
             if is_longer_schedule(names[-1], *values):
                 continue
+            if names[-1] == "mode" and _has_guessed_mode(earlier, names, values[0]):
+                continue
             if names[-1] == "corrects" and tuple(values) == (FOR_ALL_ROUNDS, UNTIL_CONVERGED):
                 continue  # a solver's rounds stay the same, and only end later
             if names[-1] == "seed" and self.seed != now.seed:
@@ -221,6 +224,12 @@ def commands_of(settings: Any) -> list[list[str]]:
 def _has_increased(old_and_new: Sequence[Any]) -> bool:
     """Return True if both values are integers, and the second is larger."""
     return all(isinstance(value, int) for value in old_and_new) and old_and_new[0] < old_and_new[1]
+
+
+def _has_guessed_mode(settings: Any, names: Sequence[str], stored_mode: Any) -> bool:
+    """Return True if stored settings of 1.x lack the `mode` at these names, which their metric needs."""
+    metric = value_at(settings, *names[:-1], "metric")
+    return stored_mode in (MISSING, None) and isinstance(metric, str) and mode_of(metric) is None
 
 
 def is_longer_schedule(name: str, old: Any, new: Any) -> bool:

@@ -18,13 +18,12 @@ pytestmark = [pytest.mark.long, pytest.mark.broker, pytest.mark.timeout(900)]
 SITES = ["north", "south", "west"]
 ROUNDS = 20
 #: A site repeats the training of an interrupted secure sum. Without shuffling, the result is the same.
-TRAINING = f"""
+TRAINING = """
 federated:
   model: mlp
-  model_args: {{hidden: []}}
+  model_args: {hidden: []}
   data: patients
   target: diagnosis
-  rounds: {ROUNDS}
   shuffle: false
   updates: secure-sum
 """
@@ -66,22 +65,27 @@ class Upgrade:
 
     def rounds(self):
         """Return the numbers of the rounds in the run's record, in its order."""
+        return [each["step"] for each in self._entries_of_rounds()]
+
+    def participants(self):
+        """Return the sites that have trained in the latest round."""
+        return sorted(each.partition("/")[0] for each in self._entries_of_rounds()[-1]["participants"])
+
+    def _entries_of_rounds(self):
         file = self.run_folder / "record.jsonl"
         lines = file.read_text().splitlines(keepends=True) if file.exists() else []
         entries = [json.loads(line) for line in lines if line.endswith("\n")]
-        return [
-            each["step"] for each in entries if each["source"] == "server/coordinator" and "seconds" in each
-        ]
+        return [each for each in entries if each["source"] == "server/coordinator" and "seconds" in each]
 
     def checkpoints(self, name):
         """Return the content of each checkpoint of a site."""
         return {file.name: file.read_bytes() for file in (self.study.folder / name).rglob("*.checkpoint")}
 
 
-def begin_run(study, package, fleet):
+def begin_run(study, package, fleet, rounds=ROUNDS):
     """Set up a study with a package, and return when its run has finished some rounds."""
     (study.home / "rules.yaml").write_text("approve: false")
-    (study.home / "run.yaml").write_text(f"{TRAINING}\nfleet: {fleet}")
+    (study.home / "run.yaml").write_text(f"{TRAINING}  rounds: {rounds}\nfleet: {fleet}")
     study.package = package
     study.follow("Keep a study running", "--device-file rules.yaml --devices west")
     for name in SITES:
@@ -92,15 +96,20 @@ def begin_run(study, package, fleet):
     return upgrade
 
 
-def test_a_run_that_goes_on_without_an_old_site_does_not_use_its_process(broker_server, package_of):
+def test_a_run_goes_on_without_an_old_site_until_its_upgrade(broker_server, package_of):
     with Study(broker_server) as study:
-        upgrade = begin_run(study, package_of(LAST_RELEASE), "{at_least: 2, wait_s: 5}")
+        upgrade = begin_run(study, package_of(LAST_RELEASE), "{at_least: 2, wait_s: 5}", rounds=1000)
         upgrade.hub()
         checkpoints = upgrade.checkpoints("west")
         upgrade.site("north")
         upgrade.site("south")
-        study.wait_for_log("hub", "run 2 of alice: finished; it went on without west")
+        finished = len(upgrade.rounds())
+        wait_until(lambda: len(upgrade.rounds()) > finished + 3, DEADLINE_S)
+        assert upgrade.participants() == ["north", "south"]
         assert upgrade.checkpoints("west") == checkpoints
+
+        upgrade.site("west")
+        wait_until(lambda: upgrade.participants() == SITES, DEADLINE_S)
 
 
 @pytest.mark.parametrize("hub_is_first", [True, False], ids=["hub first", "hub last"])

@@ -1,8 +1,7 @@
 """The format number of the files that a hub, a site or a user stores.
 
 Each such file, and each line of a record, is a mapping that may have the key `format`. A mapping without that
-key has format 1. Invitations, files of settings and `keys.json` are written without it, because earlier
-versions would reject it there.
+key has format 1. Invitations, files of settings and `keys.json` are written without it.
 """
 
 from __future__ import annotations

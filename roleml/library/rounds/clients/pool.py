@@ -36,12 +36,8 @@ class ClientPool(Clients):
     Without it, all clients count as online, and RabbitMQ keeps the task of a lost one until it is back.
     """
 
-    def __init__(
-        self, role: Role, relationship: str = CLIENT, *, adapt: Callable[[Messages], Messages] | None = None
-    ) -> None:
-        """`adapt` gets all messages before they are sent, and returns those to send instead."""
+    def __init__(self, role: Role, relationship: str = CLIENT) -> None:
         super().__init__(role, relationship)
-        self._adapt = adapt
         #: ordered by age, and not by address, so that a run with the virtual clock repeats
         self._open: WeakKeyDictionary[Answers, None] = WeakKeyDictionary()
         self._open_lock = threading.Lock()
@@ -207,8 +203,6 @@ class _PoolAnswers(Answers):
     def ask(self, messages: Messages) -> None:
         members = self._pool.all()
         self._other_roles |= {client[1] for client in messages if client not in members}
-        if self._pool._adapt is not None:
-            messages = self._pool._adapt(messages)
         if self._pool._expects_returns:
             with self._pool._open_lock:
                 online = members.intersection(messages) - self._pool.away()
