@@ -64,6 +64,11 @@ def installed_at(top: str) -> str | None:
     return None
 
 
+def is_reserved(top: str) -> bool:
+    """Return True for RoleML, the running program and Python's own modules, which no sent code replaces."""
+    return top in ("roleml", "__main__", "__mp_main__") or top in sys.stdlib_module_names
+
+
 def is_installed(path: str) -> bool:
     """Return True for a file or folder of Python or of an installed package."""
     return path.startswith(_PYTHON) or "site-packages" in path or "dist-packages" in path
@@ -92,7 +97,7 @@ def imports_of(file: str) -> tuple[str, ...]:
     return _imports_in(Path(file).read_bytes())
 
 
-@lru_cache(maxsize=4096)  # each submission searches all files of the user's packages
+@lru_cache(maxsize=4096)
 def _imports_in(source: bytes) -> tuple[str, ...]:
     try:
         tree = ast.parse(source)

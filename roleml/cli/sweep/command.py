@@ -334,7 +334,8 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     changed: set[str] = set()
     for each in () if arguments.again else runs:
         each.refuse_other_results()
-        changed.update(changed_modules(each.folder / CODE, experiment.sources) if each.done else ())
+        if each.done:
+            changed.update(changed_modules(each.folder / CODE, experiment.sources, each.config))
     if changed:
         say(f"warning: complete runs used an earlier {', '.join(sorted(changed))}; --again repeats them")
     prepare_trackers(experiment.track)

@@ -12,6 +12,7 @@ from typing import Any
 from roleml.hub.at_site.calibrating import IN_USE
 from roleml.hub.common.submission import Submission
 from roleml.hub.execution.job import SUBMISSION, Job
+from roleml.hub.execution.sent_modules import prefer_sent_modules
 from roleml.hub.site_rules.enforcement import check_rules, floors_for
 from roleml.hub.site_rules.policy import Allowed, proposal_of
 from roleml.hub.site_rules.proposal import readings_in
@@ -45,7 +46,7 @@ def calibrate(folder: Path) -> None:
         check_rules(settings, run, submission.digest)
         impose(floors_for(settings, run), folder / "floors.json")
     if is_dir(folder / TRUSTED_CODE):
-        sys.path.insert(0, str(folder / TRUSTED_CODE))
+        prefer_sent_modules(folder / TRUSTED_CODE)
     else:
         guard_names(Allowed(settings.allow))
 

@@ -71,4 +71,5 @@ def _with_any_model(draft: Draft) -> Submission:
     if options.get("of") == "records":  # this needs a model of torch
         options |= {"model": "torch.nn.Linear", "model_args": {"in_features": 1, "out_features": 2}}
     config = {FEDERATED: options, "fleet": draft.fleet_of_first_run}
-    return replace(draft, config=config, marks=None, settings={}, key_file=None).submission()
+    unsigned = replace(draft, key_file=None, file_patterns=())
+    return replace(unsigned, config=config, marks=None, settings={}).submission()
