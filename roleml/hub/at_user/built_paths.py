@@ -12,6 +12,7 @@ import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from pathlib import PurePosixPath
 
 from roleml.hub.at_user.assignments import Imported, Variables
 from roleml.runs.code_collector import OwnFile
@@ -69,14 +70,18 @@ type _Value = str | BuiltPath | Imported
 def built_paths(files: Mapping[str, OwnFile]) -> Iterator[tuple[str, int, BuiltPath]]:
     """Yield each path that the modules among these files build, after its module's path and its line.
 
-    A path to which the code writes is left out, since the run makes that file itself.
+    A path to which the code writes is left out with its folders, since the run makes that file itself.
     """
     modules: dict[str, _Module] = {}
     for path, own in sorted(files.items()):
         if own.is_script or path.endswith(".py"):
             module = _Module(path, own, modules)
             modules[module.name] = module
-    written = {_normalized(path) for module in modules.values() for path in module.written_paths()}
+    written = set()
+    for module in modules.values():
+        for output in module.written_paths():
+            way = PurePosixPath(posixpath.normpath(output.relative))
+            written |= {replace(output, relative=str(each)) for each in (way, *way.parents)}
     for module in modules.values():
         for line, built in module.paths():
             if _normalized(built) not in written:
