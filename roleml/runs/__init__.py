@@ -4,6 +4,8 @@
   `result_lines.py` and `report/` format it.
 - `account/stored.py` reads a stored run's bytes and seconds.
 - `config_reader.py` reads a configuration, also for the hub, and imports nothing that the run names.
+- `code_collector.py` finds a run's own code: `code_names.py` knows which texts name it, and
+  `module_search.py` where it lies.
 - `resuming.py` compares the settings of a resumed run, and `saved_progress.py` finds its progress.
   `earlier_files.py` keeps the earlier model meanwhile.
 """

@@ -85,7 +85,7 @@ class ModuleSearch:
         return spec
 
     def _find_top_level(self, name: str) -> ModuleSpec | None:
-        """Search in the order of `importing_from`, or in that of a script's process."""
+        """Search in the same order as `importing_from`, or as a script's process."""
         if is_reserved(name):
             return None
         beside = PathFinder.find_spec(name, self._folders)

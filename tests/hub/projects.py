@@ -1,5 +1,7 @@
 """Project folders of a submitter, and a process that runs their sent code as a site does."""
 
+from __future__ import annotations
+
 import json
 import os
 import subprocess

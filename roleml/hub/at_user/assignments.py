@@ -27,7 +27,7 @@ class Variables:
     """
 
     def __init__(self, nodes: Sequence[ast.AST], package: str) -> None:
-        """`nodes` are those of the module, parents first. Its relative imports start at `package`."""
+        """`nodes` are the module's syntax nodes, parents first. Its relative imports start at `package`."""
         self.assigned: dict[str, list[ast.expr | Imported]] = defaultdict(list)
         self._package = package
         #: the functions around each node, the innermost first

@@ -1,5 +1,7 @@
 """At a hub or site, a sent module hides all others of its name, but never RoleML or Python's own."""
 
+from __future__ import annotations
+
 import os
 import sys
 from dataclasses import replace
