@@ -10,7 +10,6 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-import roleml.essentials as rml
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.experiment import Experiment
@@ -23,7 +22,7 @@ from tests.hub.world import write
 from tests.programs import ROOT
 
 KEY = Path("keys/me.key")
-CENTER, WORKER = f"{__name__}.Center", f"{__name__}.Worker"
+CENTER, WORKER = "app_roles.Center", "app_roles.Worker"
 HOSTS = {"worker1": "pi1", "worker2": "pi2"}
 RUN = {
     "profiles": [{"name": "center"}, {"name": "worker", "count": 2}],
@@ -32,22 +31,23 @@ RUN = {
 }
 COMMANDS = {"commands": ["call worker1/worker work"]}
 NOTE = "note: a hub's run uses real machines with their own settings, and so leaves out "
-
+ROLES = """
+import roleml.essentials as rml
 
 class Worker(rml.Role):
-    def __init__(self, value: Any = None) -> None:
+    def __init__(self, value=None):
         super().__init__()
 
-
 class Center(Worker, rml.Runnable):
-    def run(self) -> None:
-        pass
+    def run(self): ...
+"""
 
 
 @pytest.fixture(autouse=True)
 def _folder_with_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     public_key(KEY.parent, "me")
+    Path("app_roles.py").write_text(ROLES)
 
 
 def actors(center: Any = None, worker1: Any = None, **top: Any) -> dict[str, Any]:
@@ -207,7 +207,7 @@ def test_harmless_values_of_such_keys_are_accepted() -> None:
 
 def test_actors_may_only_have_the_same_folder_of_modules() -> None:
     Path("code").mkdir()
-    Path("code/live_roles.py").write_text(f"from {__name__} import Center")
+    Path("code/live_roles.py").write_text("from app_roles import Center")
     config = actors({"roles": {"center": "live_roles.Center"}, "src": "code"})
     with pytest.raises(ConfigError, match=r"profiles\[0\].src: at a hub, all actors share one 'src'"):
         submitted(config)
@@ -252,16 +252,17 @@ def test_a_class_that_only_the_sites_have_may_end_the_run() -> None:
     assert submitted(config).is_live
 
 
-def test_submit_prints_where_the_actors_run(
+def test_submit_prints_where_the_actors_run_and_which_files_leave(
     request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]
 ) -> None:
     scripted: Scripted = request.getfixturevalue("hub")
     write(Path("app.yaml"), actors(experiment={"clock": "virtual"}))
-    assert main(["submit", "app.yaml"]) == 0
-    assert capsys.readouterr().err.splitlines()[:3] == [
+    assert main(["submit", "app.yaml", "--sign", str(KEY)]) == 0
+    assert capsys.readouterr().err.splitlines()[:4] == [
         NOTE + "'clock'",
         "actors on sites: worker1, worker2",
         "actors at the hub: center ('actors' in 'fleet' changes that)",
+        "sending 1 file: app_roles.py",
     ]
     assert scripted.orders[0].actors == ["worker1", "worker2"]
 
