@@ -14,7 +14,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from roleml.core.logs import warn_once
-from roleml.shared.text_files import TOTAL, decoded
+from roleml.shared.text_files import TOTAL, undecodable_line
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -92,9 +92,9 @@ def _read_cached(path: str, *_version: int) -> Trace:
 def _decode_lines(content: bytes) -> list[str]:
     """Decode a file, and split it into lines. Raises ValueError with the line that cannot be decoded."""
     try:
-        return decoded(content).splitlines()
+        return content.decode("utf-8-sig").splitlines()
     except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
+        line = undecodable_line(error)
         raise ValueError(f"line {line}: this is not text in UTF-8; save the trace as CSV in UTF-8") from error
 
 

@@ -219,7 +219,7 @@ class TrainKeywords(TypedDict, total=False):
     dates: str | None
     """day-first or month-first, for dates such as 01/02/2024."""
     encoding: str | None
-    """the encoding of text files, such as cp1251."""
+    """the encoding of text files that are not UTF-8, such as cp1252 or utf-16."""
     bad_lines: str | None
     """skip leaves out the torn lines of a text table; by default, they are an error."""
     missing: Sequence[Any] | Array | None
@@ -332,7 +332,7 @@ class StatisticsKeywords(TypedDict, total=False):
     dates: str | None
     """day-first or month-first, for dates such as 01/02/2024."""
     encoding: str | None
-    """the encoding of text files, such as cp1251."""
+    """the encoding of text files that are not UTF-8, such as cp1252 or utf-16."""
     bad_lines: str | None
     """skip leaves out the torn lines of a text table; by default, they are an error."""
     missing: Sequence[Any] | Array | None

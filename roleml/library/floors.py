@@ -22,6 +22,8 @@ from roleml.shared.paths import exists
 FLOORS = "ROLEML_FLOORS"
 #: The variable with the largest number of workers that one loader may start on this machine.
 LOADER_WORKERS = "ROLEML_LOADER_WORKERS"
+#: The variable with the encoding of a site's text files. It takes the place of a run's option.
+SITE_ENCODING = "ROLEML_SITE_ENCODING"
 #: The variable that is set in the processes of a submitted run, whose configuration is not their owner's.
 SUBMITTED = "ROLEML_SUBMITTED"
 #: The start of a line from `warn_owner`.

@@ -162,6 +162,8 @@ class Saved:
                 continue
             if names[-1] == "corrects" and tuple(values) == (FOR_ALL_ROUNDS, UNTIL_CONVERGED):
                 continue  # a solver's rounds stay the same, and only end later
+            if is_newly_named_encoding(names[-1], *values):
+                continue
             if names[-1] == "seed" and self.seed != now.seed:
                 continue
             if _is_written_default(now.settings, names, values, defaults):
@@ -230,3 +232,11 @@ def is_longer_schedule(name: str, old: Any, new: Any) -> bool:
     if is_on_demand(new) and not needs_function(new):
         new = list(map(Schedule(new), range(len(old))))
     return isinstance(new, list) and new[: len(old)] == old
+
+
+def is_newly_named_encoding(name: str, old: Any, new: Any) -> bool:
+    """Return True if a setting is an `encoding` that a stored run lacks, since its release has guessed it.
+
+    The checksum of the run's samples shows whether the named encoding gives the same data.
+    """
+    return name == "encoding" and old in (MISSING, None) and isinstance(new, str)

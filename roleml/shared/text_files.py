@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from pathlib import Path
 
@@ -13,21 +12,28 @@ TOTAL = re.compile(
 
 
 def read_text(file: Path) -> str:
-    """Return the text of a file in UTF-8, or in UTF-16 with a byte order mark, as Windows writes it.
-
-    The mark is not a part of the text.
+    """Return the text of a file in UTF-8, without any byte order mark.
 
     Raises:
         OSError: the file cannot be read.
-        ValueError: it is not such a text. The message does not show any of it.
+        ValueError: it is not such a text. The message names the line, but does not show any of it.
     """
     try:
-        return decoded(file.read_bytes())
-    except UnicodeDecodeError:
-        raise ValueError(f"{file} is not a text file in UTF-8") from None
+        return file.read_bytes().decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        raise ValueError(
+            f"{file} is not a text file in UTF-8 (line {undecodable_line(error)}); save it as UTF-8"
+        ) from None
 
 
-def decoded(content: bytes) -> str:
-    """Work like `read_text` for the content of a file. Raises UnicodeDecodeError, which has the position."""
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_wide else "utf-8-sig")
+def undecodable_line(error: UnicodeDecodeError) -> int:
+    """Return the number of the line at which the decoding of a whole file has failed."""
+    return len(error.object[: error.start + 1].splitlines())
+
+
+def check_encoding(name: str) -> None:
+    """Raise ValueError unless Python has a text encoding with this name."""
+    try:
+        "\n".encode(name)
+    except (LookupError, UnicodeError) as error:
+        raise ValueError(f"expected an encoding such as cp1252 or utf-16, not {name!r}") from error

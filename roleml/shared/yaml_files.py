@@ -13,6 +13,7 @@ limited to its safe types. There are three extensions:
 
 from __future__ import annotations
 
+import codecs
 import errno
 import io
 import logging
@@ -203,6 +204,15 @@ class Loader(yaml.SafeLoader):
         self._including = including if self._file is None else (*including, self._file.absolute())
         self.__depth, self.__is_included = 0, bool(including)
         self.__includes = 0
+
+    def determine_encoding(self) -> None:
+        """Decode bytes as UTF-8, like all other files. PyYAML would also detect UTF-16."""
+        if self.raw_buffer is None:
+            self.update_raw()
+        if isinstance(self.raw_buffer, bytes):
+            self.raw_decode = codecs.utf_8_decode
+            self.encoding = "utf-8"
+        self.update(1)
 
     def compose_node(self, parent: Node | None, index: Any) -> Node:
         _check_nesting(self.__depth, parent)
@@ -545,7 +555,7 @@ def _unreadable(stream: IO[bytes], error: yaml.reader.ReaderError) -> BrokenFile
     except UnicodeDecodeError as undecodable:
         before = data[: undecodable.start].decode()
         text = f"the byte 0x{data[undecodable.start]:02x} is not valid UTF-8; save the file as UTF-8 text"
-    except ValueError:  # another encoding, which has its own byte order mark
+    except ValueError:  # a device has given other bytes this time
         return BrokenFileError(
             f"{' '.join(str(error).split())}; save the file as UTF-8 text", file=stream.name
         )

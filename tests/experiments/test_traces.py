@@ -26,7 +26,7 @@ def saved(folder: Path, content: str | bytes) -> str:
     [
         TRACE,
         TRACE.replace(",", ";").replace("\n", "\r\n").encode("utf-8-sig"),
-        TRACE.replace(",", "\t").encode("utf-16"),
+        TRACE.replace(",", "\t"),
         TRACE.partition("\n")[2],
         'My phones\n\nEnd, Device, Begin, model\n10, "a", 0, x\n,,,\n# later\n20, b, 5.5, y\n, a, 30, x',
     ],

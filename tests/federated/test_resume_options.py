@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from roleml import federated
+from roleml.library.data.tables import file_ends
 from roleml.shared.usage import CommandError
 
 pytestmark = [pytest.mark.slow, pytest.mark.extra]
@@ -86,3 +87,18 @@ def test_a_resume_names_the_option_with_other_arrays(changed: str) -> None:
     train(1, **arrays)
     with pytest.raises(CommandError, match=rf"data have changed \(what your program passes as '{changed}'\)"):
         train(2, **arrays | {changed: (inputs + 1, labels)})
+
+
+@pytest.mark.parametrize("model", ["mlp", "trees"])
+def test_a_run_with_a_guessed_encoding_resumes_once_it_is_named(model, monkeypatch):
+    for file in Path("clinics").iterdir():
+        file.write_bytes(file.read_text().replace(",b\n", ",très\n").encode("cp1252"))
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(file_ends, "encoding_of", lambda _: "cp1252")
+        begun = train(1, model=model)
+    with pytest.raises(CommandError, match="cannot be continued"):
+        train(2, model=model, encoding="cp1250")
+    continued = train(2, model=model, encoding="cp1252")
+    assert continued.folder == begun.folder
+    whole = train(2, model=model, encoding="cp1252", checkpoint="other")
+    np.testing.assert_array_equal(*(run.predict_proba("clinics/north.csv") for run in (continued, whole)))

@@ -110,7 +110,6 @@ def test_a_file_that_cannot_be_read_is_the_users_to_correct(error: OSError, text
         raise error
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-def test_the_byte_order_mark_is_no_part_of_a_text(tmp_path: Path, encoding: str) -> None:
-    (tmp_path / "a").write_bytes("\N{BOM}größe".encode(encoding))
+def test_the_byte_order_mark_is_no_part_of_a_text(tmp_path: Path) -> None:
+    (tmp_path / "a").write_bytes("\N{BOM}größe".encode())
     assert read_text(tmp_path / "a") == "größe"

@@ -126,6 +126,7 @@ def test_all_json_is_read(tmp_path: Path, indent: Any) -> None:
     [
         (b"a: 1\nb: caf\xe9\n", "2:7", "the byte 0xe9 is not valid UTF-8; save the file as UTF-8 text"),
         ("é: 1\nb: x\x07\n".encode(), "2:5", "the character U+0007 is not allowed here; remove it"),
+        ("a: 1\n".encode("utf-16"), "1:1", "the byte 0xff is not valid UTF-8; save the file as UTF-8 text"),
         ("a: 1\n".encode("utf-16-le"), "1:2", "save the file as UTF-8 text"),
     ],
 )

@@ -189,4 +189,6 @@ class Recipe:
 
 
 def _open(path: Path, direction: str, mode: FileMode | None) -> IO[Any]:
-    return path.open(direction, encoding="utf-8") if mode == "text" else path.open(f"{direction}b")
+    if mode == "text":
+        return path.open(direction, encoding="utf-8-sig" if direction == "r" else "utf-8")
+    return path.open(f"{direction}b")

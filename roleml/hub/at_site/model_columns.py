@@ -66,6 +66,8 @@ class _ModelColumns:
         options = dict(self.options)
         if settings.rules_of_process:
             options = {key: value for key, value in options.items() if key not in _LAYOUT_OPTIONS}
+        if settings.encoding:
+            options["encoding"] = settings.encoding
         present = column_names(path, ReadOptions(**options), lambda names: _permitted(names, path, settings))
         return without_columns(sorted(self.names), present)
 

@@ -13,7 +13,7 @@ from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import Assignment, from_mapping
 from roleml.hub.common.untrusted_files import open_regular_file, replace_entry
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
-from roleml.library.floors import LOADER_WORKERS, SUBMITTED
+from roleml.library.floors import LOADER_WORKERS, SITE_ENCODING, SUBMITTED
 from roleml.messaging.rabbitmq.errors import Limit
 from roleml.shared.launchers import SITE_LAUNCHER
 
@@ -90,6 +90,7 @@ def process_environment(
     environment.setdefault("USE_HUB_KERNELS", "0")  # else transformers downloads compiled code
     environment[SUBMITTED] = "1"
     environment[SITE_LAUNCHER] = settings.launcher or ""
+    environment[SITE_ENCODING] = settings.encoding or ""
     if settings.sites:
         environment["ROLEML_KEYS"] = str(machine_folder / OWN_KEYS)
     if environment.get("ROLEML_KEYS"):

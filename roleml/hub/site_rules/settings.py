@@ -47,6 +47,7 @@ from roleml.runs.settings import settings as values_in
 from roleml.shared import spool
 from roleml.shared.launchers import launcher_command
 from roleml.shared.paths import exists
+from roleml.shared.text_files import check_encoding
 from roleml.shared.usage import CommandError, reading
 
 logger = logging.getLogger("roleml.hub")
@@ -206,6 +207,13 @@ class DeviceSettings(Rules, Settings):
     ] = field(default=True, kw_only=True)
     launcher: Annotated[
         str | None, "the command that runs training scripts here, such as torchrun --nproc-per-node 4"
+    ] = field(default=None, kw_only=True)
+    encoding: Annotated[
+        str | None,
+        Field(
+            Name("an encoding", check_encoding),
+            "the encoding of the site's text files, such as cp1252; it takes the place of a run's 'encoding'",
+        ),
     ] = field(default=None, kw_only=True)
 
     def without_login(self) -> DeviceSettings:

@@ -114,7 +114,7 @@ def written(folder, seed):
     lines += own.choice(
         [[], [line(["Total", "", "", "", "7"])], ["", "Source: our own survey" + delimiter * 4]]
     )
-    encoding = own.choice(["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+    encoding = own.choice(["utf-8", "utf-8-sig"])
     content = (end.join(lines) + own.choice([end, ""])).encode(encoding)
     file = folder / own.choice(["t.csv", "t.csv.gz"])
     file.write_bytes(gzip.compress(content) if file.suffix == ".gz" else content)

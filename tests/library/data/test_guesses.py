@@ -87,9 +87,10 @@ def test_a_file_has_the_table_that_a_reader_sees(text: str, table: str | None, n
 
 
 @pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32", "cp1252"])
-def test_only_a_guessed_code_page_has_a_note(encoding: str) -> None:
+def test_an_encoding_is_never_guessed(encoding: str) -> None:
     content = "a,b\nä,2\n".encode(encoding)
-    assert cells_of(content) == ("a,b/ä,2", ["is read as"] * (encoding == "cp1252"))
+    with pytest.raises(ValueError, match="cannot be read as utf-8"):
+        cells_of(content)
     assert cells_of(content, encoding=encoding) == ("a,b/ä,2", [])
 
 

@@ -55,7 +55,7 @@ def test_prices_reach_the_result_of_scikit_learn(host: Host, tmp_path: Path) -> 
         pd.get_dummies(houses),
         3000 * houses.area + 9e4 * (houses.city == "Köln") + draw.normal(0, 4e4, 600),
     )
-    houses.assign(price=y).to_csv(tmp_path / "t.csv", sep=";", decimal=",", encoding="cp1252")
+    houses.assign(price=y).to_csv(tmp_path / "t.csv", sep=";", decimal=",")
     data = read(tmp_path / "t.csv", clients=3)
     train, test = data.indices("train"), data.indices("test")
     theirs = linear_model.LinearRegression().fit(x.iloc[train], y[train]).score(x.iloc[test], y[test])

@@ -238,7 +238,8 @@ def save_as(kind, table):
     ["gz", "utf-16", "windows", "mac", "titled", "german", "quoted", "long cells", "restarted", "jsonl"],
 )
 def test_the_end_of_each_kind_of_file_has_the_right_rows_and_numbers(kind):
-    data = read(save_as(kind, clean_log(3000)), **ROWS, latest=70)
+    encoding = "utf-16" if kind == "utf-16" else None
+    data = read(save_as(kind, clean_log(3000)), **ROWS, latest=70, encoding=encoding)
     assert data.arrays()[0].ravel().tolist() == [row + 0.5 for row in range(2930, 3000)]
     assert places_in_files(data.source, data.indices())[1].tolist() == list(range(2930, 3000))
 
@@ -383,9 +384,10 @@ def test_the_debris_of_a_power_cut_is_skipped(debris, rows_after, rows):
 def test_skipping_does_not_hide_another_encoding():
     text = clean_log(50).assign(mode="Störung").to_csv(index=False)
     Path("log.csv").write_bytes(text.encode("cp1252"))
-    assert read("log.csv", **ROWS | {"columns": ["mode"]}, **SKIP).schema.inputs[0].categories == ["Störung"]
+    data = read("log.csv", **ROWS | {"columns": ["mode"]}, encoding="cp1252", **SKIP)
+    assert data.schema.inputs[0].categories == ["Störung"]
     with pytest.raises(ValueError, match="cannot be read as utf-8"):
-        read("log.csv", **ROWS, encoding="utf-8", **SKIP)
+        read("log.csv", **ROWS, **SKIP)
 
 
 def test_in_the_end_of_a_log_only_a_changed_format_makes_few_bad_lines_an_error():

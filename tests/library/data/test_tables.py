@@ -50,10 +50,9 @@ SPELLINGS = {
     "plain.csv": PLAIN,
     "tabs.tsv": PLAIN.replace(",", "\t"),
     "mac.CSV": PLAIN.replace("\n", "\r").replace("ö", "o\u0308"),
-    "excel.csv": GERMAN.replace("\n", "\r\n").encode("cp1252"),
+    "excel.csv": GERMAN.replace("\n", "\r\n").encode("utf-8-sig"),
     "mark.csv": PLAIN.encode("utf-8-sig"),
-    "unicode.txt": PLAIN.replace(",", "\t").encode("utf-16"),
-    "no-mark.csv": PLAIN.encode("utf-16-be"),
+    "unicode.txt": PLAIN.replace(",", "\t"),
     "sep.csv": "sep=;\n" + GERMAN,
     "title.csv": "Sales, by city\nExported,2024\n\n" + PLAIN + "\n,,,\n",
     "padded-title.csv": "Sales;;;\n;;;\n" + GERMAN,
@@ -166,7 +165,11 @@ def test_the_header_is_told_from_the_rows(content: str, names: list[str], rows: 
     [
         ("a;b\n1.234;1\n2.345;0\n", {}, "'1.234' in the column 'a' of .*t.csv .* set 'decimal'"),
         ("a,b\n01/02/2024,1\n", {}, "'01/02/2024' in the column 'a' of .*t.csv .* set 'dates'"),
-        ("a,b\nМосква,1\n".encode("cp1251"), {}, "t.csv is neither UTF-8 .* set 'encoding'"),
+        (
+            "a,b\nМосква,1\n".encode("cp1251"),
+            {},
+            "line 2 of .*t.csv cannot be read as utf-8.* set 'encoding'",
+        ),
         (
             "a,b\n1,1\n2,0\nca. 3,1\n4,0\n5,1\n",
             {},

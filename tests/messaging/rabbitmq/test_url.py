@@ -143,7 +143,7 @@ def test_a_password_may_have_an_at_sign_or_a_colon() -> None:
     assert login("amqp://alice:se@cr:et@host") == ("alice", "se@cr:et")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("line", ["s\u00e9cret\r\n", "bob:b\r\nalice:s\u00e9cret\r\n"])
 def test_a_password_file_may_come_from_windows(tmp_path: Path, encoding: str, line: str) -> None:
     (tmp_path / "users").write_bytes(line.encode(encoding))

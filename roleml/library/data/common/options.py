@@ -313,7 +313,11 @@ class ReadOptions:
     ] = None
     encoding: Annotated[
         str | None,
-        Option("the encoding of text files, such as cp1251", group=HelpGroup.TABLES, for_statistics=True),
+        Option(
+            "the encoding of text files that are not UTF-8, such as cp1252 or utf-16",
+            group=HelpGroup.TABLES,
+            for_statistics=True,
+        ),
     ] = None
     bad_lines: Annotated[
         str | None,

@@ -5,6 +5,7 @@ Caldas et al., "LEAF: A Benchmark for Federated Settings", 2018 (arXiv:1812.0109
 
 from __future__ import annotations
 
+import codecs
 import json
 import re
 from collections.abc import Iterator, Sequence
@@ -19,6 +20,7 @@ from roleml.library.data.common.reader_tools import Piece
 from roleml.library.data.common.source import Source
 from roleml.library.data.in_python.object_reader import collect_batches, read_objects
 from roleml.shared.paths import is_file
+from roleml.shared.text_files import read_text
 
 
 def is_leaf(path: object) -> bool:
@@ -26,9 +28,8 @@ def is_leaf(path: object) -> bool:
     if not isinstance(path, Path) or path.suffix.lower() != ".json" or not is_file(path):
         return False
     with path.open("rb") as file:
-        return bool(
-            re.match(rb'\s*\{\s*"(users|num_samples|user_data|hierarchies)"\s*:\s*[\[{]', file.read(200))
-        )
+        start = file.read(200).removeprefix(codecs.BOM_UTF8)
+    return bool(re.match(rb'\s*\{\s*"(users|num_samples|user_data|hierarchies)"\s*:\s*[\[{]', start))
 
 
 def read_leaf(pieces: Sequence[Piece], options: ReadOptions) -> Source:
@@ -45,8 +46,9 @@ def read_leaf(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     def user_batches() -> Iterator[tuple[Any, Any]]:
         """Yield `(samples, labels)` for each user in the LEAF files, and record the user's name and size."""
         for file, _, part in pieces:
+            text = read_text(file)
             try:
-                data = json.loads(file.read_bytes())["user_data"]
+                data = json.loads(text)["user_data"]
                 pairs_by_user = {
                     user: list(zip(samples["x"], samples["y"], strict=True)) for user, samples in data.items()
                 }

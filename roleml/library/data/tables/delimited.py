@@ -34,13 +34,14 @@ def read_delimited(path: Path, options: ReadOptions, tail: Tail | None = None) -
     file, end = open_text(path, options, tail)
     reader = _reader_for(file, options, checks_size=tail is None)
     layout = find_layout(str(path), reader.rows, options)
+    if options.skips_bad_lines:
+        file.require_decodable_header(layout.first_line, reader.delimiter, len(layout.cells))
     rows_before = 0
     if end is not None:
         lines_before, rows_before = end.count_before(layout.first_line, layout.header_line, reader.delimiter)
         reader = replace(reader, file=end.text, first_line=lines_before + 1)
     grid = grid_of_body(str(path), layout, reader.rows, options)
     grid.delimiter = reader.delimiter
-    grid.notes += file.notes
     grid.rows_before = rows_before
     return grid
 

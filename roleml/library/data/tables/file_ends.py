@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 from dataclasses import dataclass
@@ -14,7 +13,7 @@ from typing import IO, NamedTuple
 import numpy as np
 
 from roleml.library.data.common.options import ReadOptions
-from roleml.library.data.tables.text_file import FEW_BAD_LINES, TextFile, has_wide_characters, open_bytes
+from roleml.library.data.tables.text_file import FEW_BAD_LINES, TextFile, encoding_of, is_wide, open_bytes
 
 #: enough lines for the guesses about the delimiter and the header
 _HEAD_LINES = 130
@@ -72,22 +71,23 @@ class FileEnd:
 
 def open_text(path: Path, options: ReadOptions, tail: Tail | None) -> tuple[TextFile, FileEnd | None]:
     """Return the text from which a table's format is guessed, and its end if only that has to be read."""
-    text_of = partial(TextFile, path, may_be_torn=options.skips_bad_lines)
-    if tail is None:
-        return text_of(options.encoding), None
+    encoding = encoding_of(options)
+    text_of = partial(TextFile, path, encoding, may_be_torn=options.skips_bad_lines)
+    if tail is None or is_wide(encoding):
+        return text_of(), None
     head_lines = _HEAD_LINES + (options.header or 0)
     with open_bytes(path) as file:
         head = b"".join(islice(iter(partial(file.readline, _MOST_LINE_BYTES), b""), head_lines))
         is_plain = head.count(b"\n") == len(head.splitlines()) == head_lines
         found = _last_lines(file, tail.lines, len(head), len(head) // head_lines) if is_plain else None
-    if found is None or _has_wide_line_ends(head, options.encoding):
-        return text_of(options.encoding), None
+    if found is None:
+        return text_of(), None
     begin, last = found
     open_quotes = len(_OPEN_QUOTE.findall(last, 0, last.rfind(b"\n") + 1)) if b'"' in last else 0
     if open_quotes > FEW_BAD_LINES * options.skips_bad_lines:  # `last` may begin within a cell
-        return text_of(options.encoding), None
-    both = text_of(options.encoding, head + last)
-    return both, None if tail.with_head else FileEnd(text_of(both.encoding, last), begin, head)
+        return text_of(), None
+    both = text_of(head + last)
+    return both, None if tail.with_head else FileEnd(text_of(last), begin, head)
 
 
 def _last_lines(file: IO[bytes], count: int, head_bytes: int, line_bytes: int) -> tuple[int, bytes] | None:
@@ -105,10 +105,3 @@ def _last_lines(file: IO[bytes], count: int, head_bytes: int, line_bytes: int) -
         if begin == head_bytes:
             return None
         length *= 2
-
-
-def _has_wide_line_ends(head: bytes, encoding: str | None) -> bool:
-    """Return True for UTF-16 and UTF-32, in which a line end is more than one byte."""
-    if encoding:
-        return bool(re.fullmatch(r"(?i)u(tf)?[-_]?(16|32).*", encoding))
-    return has_wide_characters(head) or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))

@@ -373,7 +373,6 @@ def _read_json(path: Path, options: ReadOptions, tail: Tail | None = None) -> Gr
         grid = _read_records(str(path), partial(records, end.text, first_line=lines_before + 1), first_keys)
         grid.rows_before = rows_before
     grid.torn_lines = torn_lines
-    grid.notes += file.notes
     return grid
 
 

@@ -5,65 +5,62 @@ from __future__ import annotations
 import codecs
 import gzip
 import io
+import os
 import re
 import zlib
 from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from functools import partial
+from itertools import chain, islice, takewhile
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
+from roleml.library.data.common.options import ReadOptions
+from roleml.library.floors import SITE_ENCODING, is_at_site
+from roleml.shared.errors import option_error
 from roleml.shared.limits import LIMITS, check_limit
+from roleml.shared.text_files import check_encoding
 
 #: More bad lines than both of these mean that a file's format has changed.
 FEW_BAD_LINES = 3
 BAD_LINE_SHARE = 0.01
-_BYTE_ORDER_MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-    codecs.BOM_UTF8: "utf-8",
-}
+_BLOCK_CHARACTERS = 1 << 16
+#: the bytes that show whether a file is text
+_START_BYTES = 1 << 16
 #: the headers of zip, xls, Parquet, Arrow, PNG, HDF5, JPEG, npy, gzip, bzip2, xz, zstd, SQLite, PDF and tar
 _BINARY = re.compile(
-    rb"PK\x03\x04|\xd0\xcf\x11\xe0|PAR1\x15|ARROW1\0|\x89|\xff\xd8|\x93N|\x1f\x8b|BZh\d1AY|\xfd7z"
-    rb"|\(\xb5/\xfd|SQLite format|%PDF-|(?s:.{257})ustar(?:  )?\0"
+    rb"PK\x03\x04|\xd0\xcf\x11\xe0|PAR1\x15|ARROW1\0|\x89PNG|\x89HDF|\xff\xd8\xff|\x93NUMPY|\x1f\x8b"
+    rb"|BZh\d1AY|\xfd7z|\(\xb5/\xfd|SQLite format|%PDF-|(?s:.{257})ustar(?:  )?\0"
 )
 #: the zeros that a power cut may leave
 _ZEROS = re.compile(rb"\0{16,}")
-_UNDECODABLE_LINE = re.compile("^[^\n\udc80-\udcff]*[\udc80-\udcff][^\r\n]*", re.MULTILINE)
-#: in Western text, other bytes than ASCII stand alone or in pairs, and no symbol is inside a word
-_NOT_WESTERN = re.compile(
-    rb"[\x80-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[\xc0-\xff]{3}|[a-z][\xb3\xb9\xbf\x9f][a-z]"
-)
+#: the sign that replaces undecodable bytes, and the name of the error handler that puts it there
+_UNDECODABLE = "\udcff"
+_MARK_UNDECODABLE = "roleml.mark_undecodable"
+codecs.register_error(_MARK_UNDECODABLE, lambda error: (_UNDECODABLE, cast(UnicodeDecodeError, error).end))
+_UNDECODABLE_LINE = re.compile(f"(?<![^\r\n])[^\r\n{_UNDECODABLE}]*{_UNDECODABLE}[^\r\n]*")
 
 
 class TextFile:
-    """A text file in any encoding, which may be compressed with gzip."""
+    """A text file, which may be compressed with gzip. Its encoding is never guessed."""
 
     def __init__(
-        self, path: Path, encoding: str | None, content: bytes | None = None, *, may_be_torn: bool = False
+        self, path: Path, encoding: str, content: bytes | None = None, *, may_be_torn: bool = False
     ) -> None:
-        """Remember a text file, and detect its encoding if `encoding` is None.
+        """Remember a text file.
 
         Args:
             content: whole lines of the file, which are read in its place.
             may_be_torn: True if a line may end within a character.
         """
         self.path = path
+        self.encoding = encoding
         self._content = content
         self._may_be_torn = may_be_torn
-        self.encoding = encoding or self._find_encoding()
-        self.notes = []
-        if self.encoding == "cp1252" != encoding:
-            self.notes.append(
-                f"{path} is read as Western European text (cp1252). If that is wrong, set 'encoding'"
-            )
 
     def lines(self) -> Generator[str]:
         """Yield the lines with their ends. Raises ValueError if the file has another encoding."""
-        with closing(self.blocks(1 << 16)) as blocks:
+        with closing(self.blocks(_BLOCK_CHARACTERS)) as blocks:
             for block in blocks:
                 yield from split_lines(block)
 
@@ -72,20 +69,59 @@ class TextFile:
 
         Byte order marks and NUL characters are removed. Raise ValueError if the file has another encoding.
         """
-        errors = "surrogateescape" if self._may_be_torn else "strict"
-        try:
-            with self._open() as file, io.TextIOWrapper(file, self.encoding, errors, newline="") as text:
-                while block := text.read(size):
-                    block += self._rest_of_line(text, block)
-                    if self._may_be_torn and not block.isascii():
-                        block = _with_undecodable_lines_cut(block)
-                    if "\ufeff" in block:
-                        block = re.sub("(?<![^\r\n])\ufeff+", "", block)
-                    if "\0" in block:
-                        block = block.replace("\0", "")
-                    yield block.removesuffix("\x1a")  # DOS ends files so
-        except (UnicodeError, LookupError) as error:
-            raise ValueError(f"{self.path} cannot be read as {self.encoding}; set 'encoding'") from error
+        with closing(self._decoded_blocks(size)) as blocks:
+            for block in blocks:
+                if _UNDECODABLE in block:
+                    block, count = _UNDECODABLE_LINE.subn("\ufffd", block)
+                    if not (self._may_be_torn and are_few_lines(count, block.count("\n"))):
+                        raise self._encoding_error(self._first_undecodable_line())
+                if "\ufeff" in block:
+                    block = re.sub("(?<![^\r\n])\ufeff+", "", block)
+                if "\0" in block:
+                    block = block.replace("\0", "")
+                yield block.removesuffix("\x1a")  # DOS ends files so
+
+    def require_decodable_header(self, first_row_line: int, delimiter: str, width: int) -> None:
+        """Raise ValueError if a line above the rows cannot be decoded, and has `width` cells like a header.
+
+        If that line were skipped as torn, a row would take the header's place.
+        """
+        with closing(self._decoded_blocks(_BLOCK_CHARACTERS)) as blocks:
+            lines = chain.from_iterable(map(split_lines, blocks))
+            for number, line in enumerate(islice(lines, first_row_line - 1), 1):
+                if _UNDECODABLE in line and line.count(delimiter) >= width - 1:
+                    raise self._encoding_error(number)
+
+    def _decoded_blocks(self, size: int) -> Generator[str]:
+        """Yield the text in blocks of whole lines, with `_UNDECODABLE` in place of invalid bytes."""
+        with self._open() as file:
+            start = file.read(_START_BYTES)
+            if _BINARY.match(start):
+                raise ValueError(f"{self.path} is not a text file; unpack it, or save it as CSV or .xlsx")
+            if _has_wide_characters(start) and not is_wide(self.encoding):  # its zeros are valid UTF-8
+                raise self._encoding_error(1)
+            file.seek(0)
+            with io.TextIOWrapper(file, self.encoding, _MARK_UNDECODABLE, newline="") as text:
+                try:
+                    while block := text.read(size):
+                        yield block + self._rest_of_line(text, block)
+                except UnicodeError as error:  # utf-16 and utf-32 need a byte order mark
+                    raise self._encoding_error(1) from error
+
+    def _first_undecodable_line(self) -> int:
+        """Return the number of the first line with invalid bytes in the whole file."""
+        with closing(TextFile(self.path, self.encoding)._decoded_blocks(_BLOCK_CHARACTERS)) as blocks:
+            lines = chain.from_iterable(map(split_lines, blocks))
+            return 1 + sum(1 for _ in takewhile(lambda line: _UNDECODABLE not in line, lines))
+
+    def _encoding_error(self, line: int) -> ValueError:
+        remedy = "save the file as UTF-8, or set 'encoding'"
+        if is_at_site():
+            remedy = "the site's owner has to save it as UTF-8, or set 'encoding' in the site's file"
+        return ValueError(
+            f"line {line} of {self.path} cannot be read as {self.encoding}; {remedy}: cp1252 for Excel's CSV "
+            "in Western Europe and America, cp1250 in Central Europe, or utf-16 for its Unicode text"
+        )
 
     def _rest_of_line(self, stream: io.TextIOWrapper, block: str) -> str:
         """Read and return the rest of the line in which `block`, the text just read from `stream`, ends.
@@ -113,44 +149,24 @@ class TextFile:
     def _open(self) -> AbstractContextManager[Any]:
         return open_bytes(self.path) if self._content is None else io.BytesIO(self._content)
 
-    def _find_encoding(self) -> str:
-        """Detect the file's encoding: UTF-8, UTF-16, UTF-32 or cp1252.
 
-        Raise ValueError for a binary file, or for text that seems to use another code page.
-        """
-        with self._open() as file:
-            block = file.read(1 << 20)
-            for mark, encoding in _BYTE_ORDER_MARKS.items():
-                if block.startswith(mark):
-                    return encoding
-            if _BINARY.match(block):
-                raise ValueError(f"{self.path} is not a text file; unpack it, or save it as CSV or .xlsx")
-            if has_wide_characters(block):
-                if block[1::2].count(0) > block[::2].count(0):
-                    return "utf-16-le"
-                return "utf-16-be"
-            decoder = codecs.getincrementaldecoder("utf-8")()
-            line_bytes = 0
-            try:
-                while _is_ascii(block, decoder) or decoder.decode(block, final=not block) or block:
-                    if b"\n" in block or b"\r" in block:
-                        line_bytes = 0
-                    else:
-                        line_bytes = line_bytes + len(block)
-                    if line_bytes > LIMITS["line length"].most:  # `blocks` refuses it
-                        break
-                    block = file.read(1 << 20)
-            except UnicodeDecodeError as error:
-                if self._may_be_torn and (not block or _is_torn_utf8(block)):
-                    return "utf-8"
-                if _NOT_WESTERN.search(block):
-                    raise ValueError(
-                        f"{self.path} is neither UTF-8 nor Western European text; set 'encoding' to its code "
-                        "page: cp1250 (Central European), cp1251 (Cyrillic), cp1253 (Greek), cp932 "
-                        "(Japanese), gbk (Chinese), cp949 (Korean) or another"
-                    ) from error
-                return "cp1252"
-        return "utf-8"
+def encoding_of(options: ReadOptions) -> str:
+    """Return the encoding of text files: that of the site's owner, or else the option, or else UTF-8.
+
+    Raises:
+        ValueError: Python has no such text encoding.
+    """
+    encoding = os.environ.get(SITE_ENCODING) or options.encoding or "utf-8"
+    try:
+        check_encoding(encoding)
+    except ValueError as error:
+        raise option_error("encoding", f"is unknown: {error}") from error
+    return encoding
+
+
+def is_wide(encoding: str) -> bool:
+    """Return True for UTF-16 and UTF-32, in which a line end is more than one byte."""
+    return codecs.lookup(encoding).name.startswith(("utf-16", "utf-32"))
 
 
 @contextmanager
@@ -163,38 +179,15 @@ def open_bytes(path: Path) -> Iterator[Any]:
         raise ValueError(f"{path} is damaged: {error}") from error
 
 
-def _with_undecodable_lines_cut(block: str) -> str:
-    """Replace each line with invalid bytes by one sign. Raise UnicodeError if there are many."""
-    cut, count = _UNDECODABLE_LINE.subn("\ufffd", block)
-    if not are_few_lines(count, block.count("\n")):
-        raise UnicodeError
-    return cut
-
-
 def are_few_lines(count: int, lines: int) -> bool:
     """Return True if so many bad lines among `lines` do not mean that a file's format has changed."""
     return count <= max(FEW_BAD_LINES, BAD_LINE_SHARE * lines)
 
 
-def has_wide_characters(start: bytes) -> bool:
+def _has_wide_characters(start: bytes) -> bool:
     """Return True if the first bytes of a file have the zeros of UTF-16 or UTF-32, apart from whole runs."""
     start = _ZEROS.sub(b"", start)
     return 4 * start.count(0) > len(start)
-
-
-def _is_torn_utf8(block: bytes) -> bool:
-    """Return True if only a few lines are not UTF-8, and Western European text does not explain them."""
-    text = block.decode(errors="surrogateescape")
-    others, count = _UNDECODABLE_LINE.subn("", text)
-    return are_few_lines(count, text.count("\n")) and bool(not others.isascii() or _NOT_WESTERN.search(block))
-
-
-def _is_ascii(block: bytes, decoder: codecs.IncrementalDecoder) -> bool:
-    """Return True if a block is non-empty ASCII, and the UTF-8 `decoder` is not in the middle of a character.
-
-    Such a block is valid UTF-8, and this test is faster than decoding it.
-    """
-    return bool(block) and block.isascii() and not decoder.getstate()[0]
 
 
 def split_lines(text: str) -> Iterator[str]:
