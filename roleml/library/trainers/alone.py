@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -13,7 +12,7 @@ from roleml.core.role.channels import ROUND_HINT, Task
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
-from roleml.library.rounds.results.stopping import Best, Goal, Progress
+from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.library.rounds.schedules import Schedule, is_on_demand, needs_function
 from roleml.library.rounds.validation_data import validation_data
 from roleml.library.scoring.tally import Tally
@@ -98,8 +97,6 @@ class LoneRun:
                 if not goal.is_measurement_due(progress.rounds_done - 1, progress.rounds_done, self.rounds):
                     continue
                 if goal.metric and validates and (metrics := self._validation_metrics(evaluate)):
-                    if _wins_tie(metrics, progress.best, goal.metric):
-                        progress.best = None
                     goal.record(progress, metrics, model.get_params())
             progress.leave_best(model, private=False)
             if self.returns_model:
@@ -123,10 +120,3 @@ class LoneRun:
         tally = Tally(self.scores)
         tally.add(answer["tally"])
         return {**answer["metrics"], **tally.scores()}
-
-
-def _wins_tie(found: Mapping[str, Any], best: Best | None, metric: str) -> bool:
-    """Break a tie by the loss. A client's few samples often tie, and the first such round is undertrained."""
-    if best is None or found.get(metric) != best.value:
-        return False
-    return bool(found.get("loss", math.nan) < best.metrics.get("loss", math.nan))

@@ -98,3 +98,36 @@ def test_a_cancelled_run_leaves_its_best_model_or_else_its_last() -> None:
         None,
         [0],
     )
+
+
+@pytest.mark.parametrize("prefix", ["", "val_", "clients.val_"])
+@pytest.mark.parametrize("seed", range(5))
+def test_the_loss_decides_between_rounds_with_the_same_score(prefix, seed):
+    random = np.random.default_rng(seed)
+    accuracies = random.choice([0.3, 0.1 + 0.2, 0.2], 20).tolist()  # the first two differ by rounding
+    losses = random.random(20).tolist()
+    progress = Progress()
+    for number, (accuracy, loss) in enumerate(zip(accuracies, losses, strict=True)):
+        progress.add(0, 0, None)
+        measured = {f"{prefix}accuracy": accuracy, f"{prefix}loss": loss}
+        Goal(f"{prefix}accuracy").record(progress, measured, number)
+        progress = Progress.of_state(progress.to_state())
+    assert progress.best.round == np.lexsort((losses, -np.round(accuracies, 3)))[0]
+
+
+@pytest.mark.parametrize(("loss", "best"), [(0.6, 0), (0.4, 1)])
+def test_a_tie_is_decided_by_the_loss_of_the_common_clients(loss, best):
+    progress, measuring = Progress(), Measuring([])
+    for number, losses in enumerate([{"a": 0.5, "hard": 9.0}, {"a": loss}, {"a": 0.7}]):
+        answers = [
+            Answer(
+                RoleInstanceID(name, "t"),
+                Message({}, {}),
+                {"data_size": 10, "metrics": {"accuracy": 0.9, "loss": own}, "part": "validation"},
+            )
+            for name, own in losses.items()
+        ]
+        progress.add(0, 0, None)
+        measured = measuring.of_clients(answers, ACCURACY, logging.getLogger())
+        ACCURACY.record(progress, measured, number, tests=measuring.tests)
+    assert progress.best.round == best

@@ -28,6 +28,9 @@ from roleml.shared.suggestions import did_you_mean
 Tests = Mapping[str | None, Mapping[str, Any]]
 """The tests of one model, by part and by client: `(samples, metrics, tally)`, or None within a secure sum."""
 
+#: Scores tie within this relative distance, since a mean of equal counts may be rounded differently.
+_TIE_TOLERANCE = 1e-6
+
 
 @dataclass
 class Best:
@@ -298,7 +301,7 @@ class Goal:
             leader = new
         if new.covers(full):
             is_first = full is new or not full.covers(new)
-            wins = is_first or self._is_better(new.value, full.value)
+            wins = is_first or self._beats(new, full, key)
             if is_first:
                 progress.full_tests = 1
             else:
@@ -325,15 +328,24 @@ class Goal:
             progress.runner_up = other
 
     def _beats(self, new: Best, old: Best, key: str) -> bool:
-        """Return True if `new` scores better than `old` on their common clients, or if that is unknown."""
+        """Return True if `new` scores better than `old` on their common clients, or if that is unknown.
+
+        The loss decides a tie. With a rare class or few samples, many rounds have the same accuracy.
+        """
+        loss_key = _loss_key(key)
         if new.covers(old) and old.covers(new):
-            return self._is_better(new.value, old.value)
-        ours = new.tests or {}
-        theirs = old.tests or {}
-        common = sorted(ours.keys() & theirs.keys())
-        value, than = (
-            self._pooled_metric([tests[client] for client in common], key) for tests in (ours, theirs)
-        )
+            value, than = new.value, old.value
+            loss, other_loss = (as_number(each.metrics.get(loss_key, math.nan)) for each in (new, old))
+        else:
+            ours = new.tests or {}
+            theirs = old.tests or {}
+            common = sorted(ours.keys() & theirs.keys())
+            both = [[tests[client] for client in common] for tests in (ours, theirs)]
+            value, than = (self._pooled_metric(tests, key) for tests in both)
+            loss, other_loss = (self._pooled_metric(tests, loss_key) for tests in both)
+        is_tie = math.isclose(value, than, rel_tol=_TIE_TOLERANCE)
+        if is_tie and not math.isnan(loss - other_loss):
+            return loss < other_loss
         return self._is_better(value, than)
 
     def _pooled_metric(self, tests: Collection[Any], key: str) -> float:
@@ -385,6 +397,13 @@ class Goal:
         if self.mode_of(self.metric or "") == "min":
             return value < than
         return value > than
+
+
+def _loss_key(key: str) -> str:
+    """Return the name of the loss that was measured on the same samples as the metric `key`."""
+    name = f"{CLIENTS}loss" if key.startswith(CLIENTS) else "loss"
+    (loss_key,) = of_part(part_of(key), {name: None})
+    return loss_key
 
 
 def _tests_with(key: str, tests: Tests) -> dict[str, Any]:
