@@ -88,12 +88,18 @@ def test_the_scores_of_all_clients_are_those_of_all_samples(host: Host) -> None:
     assert result["clients.test_confusion"] == metrics.confusion_matrix(y, app.model.predict(x)).tolist()
 
 
-@pytest.mark.parametrize("classes", [None, ["a", "b", "c"]])
-def test_clients_that_number_classes_differently_are_reported(host: Host, caplog: Any, classes: Any) -> None:
+def federation_of_two_clinics(host, classes):
     shares = [read((np.ones((20, 1)), list(own) * 10), classes=classes).batches() for own in ("ab", "bc")]
-    trainers: Any = [(EpochTrainer(), {"model": Walker(), "dataset": share}) for share in shares]
-    Federation(host, trainers).run()
-    assert ("client0/trainer and client1/trainer have different classes" in caplog.text) == (classes is None)
+    return Federation(host, [(EpochTrainer(), {"model": Walker(), "dataset": share}) for share in shares])
+
+
+def test_clients_that_number_classes_differently_fail_the_run(host):
+    with pytest.raises(Exception, match="client0/trainer and client1/trainer have different classes"):
+        federation_of_two_clinics(host, None).run()
+
+
+def test_clients_with_the_same_list_of_classes_train(host):
+    federation_of_two_clinics(host, ["a", "b", "c"]).run()
 
 
 @pytest.mark.parametrize(("size", "several"), [(1, False), (2, False), (4, False), (2, True), (3, True)])

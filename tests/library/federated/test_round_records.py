@@ -162,9 +162,9 @@ def test_a_sum_begins_again_a_few_times_if_clients_have_dropped_out(
     assert (this.lost, this.failed, this.nbytes) == (lost, failed, 10 * attempts)
 
 
-@pytest.mark.parametrize(("schemas", "warned"), [(["x", "x", None], False), (["x", "y", "z"], True)])
-def test_two_clients_with_different_schemas_are_named(log: Log, schemas: Any, warned: bool) -> None:
+def test_two_clients_with_different_schemas_are_named_even_in_different_rounds() -> None:
     measuring = Measuring(())
-    for client, schema in zip((B, A, C), schemas, strict=True):
-        measuring.compare_schemas({client: {"schema": schema}}, log)
-    assert [text.startswith("a/trainer and b/trainer have") for text in log.warnings] == [True] * warned
+    measuring.compare_schemas({B: {"schema": "x"}, C: {"schema": None}})
+    measuring.compare_schemas({C: {"schema": "x"}})
+    with pytest.raises(ValueError, match=r"^a/trainer and b/trainer have"):
+        measuring.compare_schemas({A: {"schema": "y"}})

@@ -247,17 +247,17 @@ class Measuring:
                 f"no client could evaluate the model; the first error: {errors[0]}"
             ) from errors[0]
 
-    def compare_schemas(self, answers: Mapping[Any, Mapping[str, Any]], logger: logging.Logger) -> None:
-        """Warn if the training answers of two clients report different classes, columns or scales."""
+    def compare_schemas(self, answers: Mapping[Any, Mapping[str, Any]]) -> None:
+        """Raise ValueError if the training answers of two clients report other classes, columns or scales."""
         for client, answer in answers.items():
-            if isinstance(answer.get("schema"), str) and len(self._schemas) < 2:
+            if isinstance(answer.get("schema"), str):
                 self._schemas.setdefault(answer["schema"], client)
         if len(self._schemas) > 1:
-            first, second = sorted(map(str, self._schemas.values()))
-            warn_once(
-                logger,
-                f"{first} and {second} have different classes, columns or scales, so they do not train the "
-                "same model; give the data of all clients the same 'classes' or 'schema'",
+            first, second, *_ = sorted(map(str, self._schemas.values()))
+            raise ValueError(
+                f"{first} and {second} have different classes, columns or scales, so they cannot train the "
+                "same model; give the data of all clients the same 'schema', or the same 'classes' if only "
+                "those differ"
             )
 
 
@@ -283,7 +283,7 @@ class Evaluation(Measuring):
 
     def read_answers(self, this: Round, progress: Progress) -> None:
         """Check the schemas that the clients of a round have reported, and count their spent privacy."""
-        self.compare_schemas(this.answers, self._role.logger)
+        self.compare_schemas(this.late_answers | this.answers)
         if progress.add_epsilons([*this.answers.values(), *this.late_answers.values()]):
             this.cohort.metrics.setdefault("epsilon", progress.epsilon)
 
