@@ -10,6 +10,8 @@ import numpy as np
 import pytest
 
 from roleml import federated
+from roleml.library.data import data, read, reader_choice
+from roleml.library.data.common.cache import Cache
 from roleml.library.data.tables import file_ends
 from roleml.shared.usage import CommandError
 
@@ -102,3 +104,25 @@ def test_a_run_with_a_guessed_encoding_resumes_once_it_is_named(model, monkeypat
     assert continued.folder == begun.folder
     whole = train(2, model=model, encoding="cp1252", checkpoint="other")
     np.testing.assert_array_equal(*(run.predict_proba("clinics/north.csv") for run in (continued, whole)))
+
+
+@pytest.mark.parametrize(("model", "is_read"), [("mlp", False), ("mlp", True), ("trees", False)])
+def test_a_test_file_among_the_clients_stops_only_a_new_training(model, is_read, monkeypatch):
+    Path("clinics/test.csv").write_text(Path("clinics/north.csv").read_text().replace("\n1,", "\n9,"))
+
+    def options():
+        for name in ("_source_cache", "_data_cache"):
+            monkeypatch.setattr(data, name, Cache())
+        return {"model": model} | ({"data": read("clinics", target="ill"), "target": None} if is_read else {})
+
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(reader_choice, "_held_out_error", lambda *_: "")
+        begun = train(1, **options())
+        whole = train(2, checkpoint="whole", **options())
+    continued = train(2, **options())
+    assert continued.folder == begun.folder
+    np.testing.assert_array_equal(*(run.predict_proba("clinics/north.csv") for run in (continued, whole)))
+    with pytest.raises(ValueError, match=r"would be trained on.*test='clinics.test\.csv'"):
+        train(2, checkpoint="new", **options())
+    federated.evaluate(whole, "clinics", quiet=True)
+    federated.statistics("clinics", quiet=True)

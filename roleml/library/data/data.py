@@ -247,6 +247,7 @@ def _with_stored_numbers(data: Data, decisions: Mapping[str, Any]) -> Data | Non
     if stored is None:
         return None
     renumbered = copy.copy(data)
+    renumbered._has_stored_parts = True
     renumbered.parts = copy.copy(data.parts)
     renumbered.parts.empty = stored.get("empty", ())
     renumbered.parts.numbers = stored.get("numbers", ())

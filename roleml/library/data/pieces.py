@@ -15,8 +15,6 @@ from roleml.library.data.builtin.mnist import read_parts
 from roleml.library.data.common.folder_layout import PART_NAMES, PlacedFile, detect_splits, folders_in
 from roleml.library.data.common.held_out_clients import (
     held_out_paths,
-    warning_for_names,
-    warning_for_tuple,
     without_held_out,
 )
 from roleml.library.data.common.options import PARTS, DataOptions
@@ -49,7 +47,7 @@ from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean, nearest
 
 #: the parts in a client's tuple, by its length
-_SPLITS_BY_TUPLE_LENGTH = {2: ("train", "test"), 3: ("train", "validation", "test")}
+SPLITS_BY_TUPLE_LENGTH = {2: ("train", "test"), 3: ("train", "validation", "test")}
 UNUSED_IMAGES = "the images beside the table are not used; if a column has their names, name it in 'files'"
 
 _ROTATED = re.compile(r"\.(csv|tsv|jsonl)[-.][-\d]+(\.gz)?$")
@@ -73,15 +71,9 @@ class Found:
     #: True if RoleML has searched a folder for the pieces
     is_folder: bool
 
-    def held_out_warning(self, pieces: Sequence[Piece]) -> str:
-        """Return the warning that some of these clients may be meant as test data, or ""."""
-        if self.is_tuple_of_splits:
-            return warning_for_tuple(_SPLITS_BY_TUPLE_LENGTH[len(self.source)])
-        return warning_for_names(self.listed_paths or pieces)
-
     @property
     def is_tuple_of_splits(self) -> bool:
-        """True for data such as `(train, test)`, which are read as two clients."""
+        """True for data such as `(train, test)`, which may also be two clients."""
         return _has_splits(self.source) and not any(map(_has_splits, self.source))
 
 
@@ -165,7 +157,7 @@ def _read_with(reader: Any, piece: Piece) -> Iterator[Piece]:
     elif isinstance(content, str | os.PathLike):
         samples = _call_reader(reader, Path(content).expanduser().absolute())
         if _has_splits(samples):
-            for split, each in zip(_SPLITS_BY_TUPLE_LENGTH[len(samples)], samples, strict=True):
+            for split, each in zip(SPLITS_BY_TUPLE_LENGTH[len(samples)], samples, strict=True):
                 yield Piece(each, client, part or split)
         else:
             yield Piece(samples, client, part)
@@ -246,7 +238,7 @@ def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
     elif client is not None and part is None and _is_tuple_of_splits(content):
         inner = [
             Piece(each, client, split)
-            for split, each in zip(_SPLITS_BY_TUPLE_LENGTH[len(content)], content, strict=True)
+            for split, each in zip(SPLITS_BY_TUPLE_LENGTH[len(content)], content, strict=True)
         ]
     elif isinstance(content, list | tuple) and content and _is_data_source(content[0], among_clients=True):
         inner = [
@@ -328,7 +320,7 @@ def _is_tuple_of_splits(value: Any) -> bool:
     """Tell whether the data of a client are a tuple such as `(train_loader, test_loader)`."""
     return (
         isinstance(value, tuple)
-        and len(value) in _SPLITS_BY_TUPLE_LENGTH
+        and len(value) in SPLITS_BY_TUPLE_LENGTH
         and all(_is_data_source(entry) and not isinstance(entry, Mapping) for entry in value)
     )
 

@@ -12,6 +12,7 @@ import numpy as np
 
 from roleml.library.data.array_options import apply_arrays, options_with_arrays, without_arrays
 from roleml.library.data.common.empty_clients import find_empty_clients
+from roleml.library.data.common.held_out_clients import error_for_names, error_for_tuple
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import Piece
 from roleml.library.data.common.source import Source
@@ -27,7 +28,13 @@ from roleml.library.data.in_python.streams import (
     is_stream,
     with_stored_streams,
 )
-from roleml.library.data.pieces import UNUSED_IMAGES, Found, find_pieces, is_empty_list
+from roleml.library.data.pieces import (
+    SPLITS_BY_TUPLE_LENGTH,
+    UNUSED_IMAGES,
+    Found,
+    find_pieces,
+    is_empty_list,
+)
 from roleml.library.data.readers import READERS, reader_of
 from roleml.library.data.series.cutting import cut_windows
 from roleml.library.data.splits.holdout import drop_samples_without_group_or_time
@@ -121,8 +128,6 @@ def _readable_pieces(
     first = pieces[0].content
     if not (isinstance(first, tuple) and is_frame(first[0])):
         return pieces, options
-    if _may_be_two_parts(*first):
-        warnings.append(f"two tables with the same columns are read as inputs and targets; {_TWO_TABLES}")
     target = _target_names(*first)
     joined = [each._replace(content=_add_label_columns(target, *each.content)) for each in pieces]
     return joined, replace(options, target=target)
@@ -176,14 +181,26 @@ def _keras_batch_size(pieces: Sequence[Piece]) -> int | None:
 def _record_clients(samples: Source, found: Found, pieces: Sequence[Piece], options: DataOptions) -> None:
     """Add to `samples` what the form of the user's data tells: warnings, empty clients, and their order."""
     samples.warnings += [each for each in found.warnings if each != UNUSED_IMAGES or not samples.files]
-    if found.is_tuple_of_splits or not samples.held_out_warning:
-        samples.held_out_warning = found.held_out_warning(pieces)
-    if samples.held_out_warning:
-        samples.warnings.append(samples.held_out_warning)
+    samples.held_out_error = _held_out_error(samples, found, pieces, options)
     samples.empty_clients = find_empty_clients(found.source, found.pieces, samples.owners)
     # the clients of a reader are sorted by name, as real sites are
     if isinstance(found.source, list | tuple) and not options.by and options.reader is None:
         samples.clients = list(dict.fromkeys(each.client for each in found.pieces if each.client))
+
+
+def _held_out_error(samples: Source, found: Found, pieces: Sequence[Piece], options: DataOptions) -> str:
+    """Return why no model may train on data that seem to include their test set, or ""."""
+    if found.is_tuple_of_splits:
+        return error_for_tuple(SPLITS_BY_TUPLE_LENGTH[len(found.source)])
+    pairs = (each.content for each in found.pieces if isinstance(each.content, tuple))
+    if any(is_frame(pair[0]) and _may_be_two_parts(*pair) for pair in pairs):
+        return (
+            f"the data are two tables with the same columns; {_TWO_TABLES}. For inputs and targets, rename "
+            "the columns of the targets"
+        )
+    if options.by in ("file", "folder"):  # the user has said that these are clients
+        return ""
+    return samples.held_out_error or error_for_names(found.listed_paths or pieces)
 
 
 def divides_by_labels(options: DataOptions) -> bool:

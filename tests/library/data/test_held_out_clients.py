@@ -1,4 +1,4 @@
-"""Test data among the clients' data get a warning, whose advice keeps them out of the training."""
+"""Test data among the clients' data stop a training, with advice that keeps them out of it."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ def write_tables(*names):
 
 
 def advised_options(data):
-    (warning,) = (text for text in data.warnings if "trained on" in text)
-    call = ast.parse(f"read({warning.rpartition(': ')[2]})").body[0].value
+    with pytest.raises(ValueError, match="would be trained on") as caught:
+        data.batches("train")
+    call = ast.parse(f"read({str(caught.value).rpartition(': ')[2]})").body[0].value
     return {keyword.arg: ast.literal_eval(keyword.value) for keyword in call.keywords}
 
 
@@ -35,12 +36,9 @@ def pair(size):
     return np.random.default_rng(size).normal(size=(size, 2)), np.arange(size) % 2
 
 
-def test_a_tuple_stays_two_clients_and_names_both_spellings():
-    data = read((pair(40), pair(20)))
-    assert len(data.clients) == 2
-    (warning,) = data.warnings
-    assert "{'train': train, 'test': test}" in warning
-    assert "[north, south]" in warning
+def test_a_tuple_does_not_train_and_names_both_spellings():
+    with pytest.raises(ValueError, match=r"\{'train': train, 'test': test\}.*\[north, south\]"):
+        read((pair(40), pair(20))).arrays("train")
     with pytest.raises(ValueError, match="'test': test") as caught:
         read((pair(40), pair(20)), clients=5)
     assert "by: false" not in str(caught.value)
@@ -50,8 +48,8 @@ def test_a_tuple_stays_two_clients_and_names_both_spellings():
 @pytest.mark.parametrize(
     "source", [pair(40), [pair(40), pair(20)], ((pair(40), pair(20)), (pair(30), pair(10)))]
 )
-def test_an_unambiguous_spelling_has_no_warning(source):
-    assert read(source).warnings == []
+def test_an_unambiguous_spelling_trains(source):
+    assert read(source).batches("train")
 
 
 @pytest.mark.parametrize("as_list", [False, True])
@@ -83,7 +81,22 @@ def test_a_single_file_that_remains_is_divided():
 )
 def test_other_names_are_not_suspected(names):
     write_tables(*(f"{name}.csv" for name in names))
-    assert read("d").warnings == []
+    assert set(read("d").columns("train")["file"]) == set(range(len(names)))
+
+
+def test_by_file_says_that_each_file_is_a_client():
+    write_tables("north.csv", "test_bench.csv")
+    with pytest.raises(ValueError, match="'by: file'"):
+        read("d").columns("train")
+    assert set(read("d", by="file").columns("train")["file"]) == {0, 1}
+
+
+@pytest.mark.parametrize("by", [False, "label"])
+def test_a_test_file_does_not_train_if_the_rows_are_divided_anew(by):
+    write_tables("north.csv", "south.csv", "test.csv")
+    data = read("d", by=by, target="x")
+    assert advised_options(data) == {"test": str(Path("d/test.csv"))}
+    assert any("would be trained on" in text for _, text in data.describe())
 
 
 @pytest.mark.extra
@@ -106,10 +119,10 @@ def test_a_tuple_of_two_tables_is_refused_with_the_spelling_for_parts():
 
 
 @pytest.mark.extra
-def test_two_tables_of_equal_length_are_not_taken_for_inputs_and_targets_in_silence():
+def test_two_tables_of_equal_length_are_not_taken_for_inputs_and_targets():
     import pandas as pd
 
     table = pd.DataFrame(pair(60)[0], columns=["a", "b"])
-    (warning,) = read((table[:30], table[30:])).warnings
-    assert "'test': test" in warning
-    assert read((table[["a"]], table[["b"]])).warnings == []
+    with pytest.raises(ValueError, match="'test': test"):
+        read((table[:30], table[30:])).batches("train")
+    assert read((table[["a"]], table[["b"]])).batches("train")

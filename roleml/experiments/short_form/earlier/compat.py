@@ -80,6 +80,7 @@ def _first_guesses(
         seed = 0  # scripts always had this seed
     seeded = {**reading, "seed": seed}
     guesses = decisions_of_first_guesses(seeded, passes_before=passes_before, divides=not is_sweep)
-    if is_of_script and stored.seed:
-        return {"parts": read_configured(seeded).parts.to_dict(), **guesses}
+    data = read_configured(seeded)
+    if (is_of_script and stored.seed) or (data.source.held_out_error and not is_sweep):
+        return {"parts": data.parts.to_dict(), **guesses}
     return guesses

@@ -20,6 +20,7 @@ from roleml.experiments.short_form.looking.models import build_once, rehearsed_m
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.experiments.short_form.looking.table_decisions import decide_tables
 from roleml.experiments.short_form.looking.tested_model import decide_test, with_stored_preprocessing
+from roleml.library.data.divided_data import require_trainable
 from roleml.library.data.series.options import SERIES_OPTIONS
 from roleml.library.data.series.schemas import why_records_are_exposed
 from roleml.library.models.files import model_file
@@ -96,6 +97,8 @@ def decide_data(plan: Plan) -> Decisions:
     """Return the decisions that each kind of run has: the facts of its data, and its simulated devices."""
     if plan.data is not None:
         plan.data.require_division()
+        if not (plan.is_study or plan.options.test_only):
+            require_trainable(plan.data)
     section = run_section(plan.given, plan.folder)
     return Decisions(facts=plan.facts, experiment=section, is_for_sites=plan.sample_format is not None)
 

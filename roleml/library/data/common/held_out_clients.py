@@ -42,18 +42,18 @@ def without_held_out(pieces: Sequence[Piece], held_out: Collection[Path]) -> lis
     return kept if any(map(_is_trained_on, kept)) else list(pieces)
 
 
-def warning_for_tuple(parts: Sequence[str]) -> str:
-    """Return the warning for data that are a tuple of clients, and look like a tuple of these parts."""
+def error_for_tuple(parts: Sequence[str]) -> str:
+    """Return the error for data that are a tuple of clients, and look like a tuple of these parts."""
     by_name = ", ".join(f"{part!r}: {part}" for part in parts)
     clients = ", ".join(("north", "south", "west")[: len(parts)])
     return (
-        f"the data are a tuple, so all {len(parts)} entries are clients and are trained on; for "
+        f"the data are a tuple, which may hold splits or clients; for "
         f"({', '.join(parts)}), write {{{by_name}}}, and for clients, write the list [{clients}]"
     )
 
 
-def warning_for_names(pieces: Sequence[Piece]) -> str:
-    """Return a warning if some of the clients have names such as `test` or `KDDTest+`, and else ""."""
+def error_for_names(pieces: Sequence[Piece]) -> str:
+    """Return the error if some of the clients have names such as `test` or `KDDTest+`, and else ""."""
     content_of = {piece.client: piece.content for piece in pieces if piece.client and _is_trained_on(piece)}
     suspects: dict[str, list[str]] = {}
     for name in in_natural_order(content_of):
@@ -64,8 +64,8 @@ def warning_for_names(pieces: Sequence[Piece]) -> str:
         return ""
     options = [f"{part}={paths if paths[1:] else paths[0]!r}" for part, paths in suspects.items()]
     return Quoting.of(
-        "data named like a validation or test set are treated as a client, and are trained on; if they are "
-        "for testing, take them out of the clients",
+        "data named like a validation or test set would be trained on; if they are training data, rename "
+        "them, or write 'by: file' or 'by: folder' in a simulation. Otherwise, take them out of the clients",
         ", ".join(options),
     )
 

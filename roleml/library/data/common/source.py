@@ -97,8 +97,8 @@ class Source:
     first_sample: Array | None = None
     #: `open_source` adds the names of the clients, if a list defines their order
     clients: list[str] = field(default_factory=list)
-    #: the warning that some clients may be meant as test data, or ""; `open_source` may add it
-    held_out_warning: str = ""
+    #: the error for a training, if some clients may be meant as test data, or ""; `open_source` may add it
+    held_out_error: str = ""
     #: the clients whose entry, file or folder has no samples; `open_source` adds them
     empty_clients: Sequence[str] = ()
 

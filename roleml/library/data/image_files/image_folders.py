@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from roleml.library.data.common.folder_layout import PlacedFile, detect_splits, files_in
-from roleml.library.data.common.held_out_clients import warning_for_names, without_held_out
+from roleml.library.data.common.held_out_clients import error_for_names, without_held_out
 from roleml.library.data.common.options import ReadOptions, listed
 from roleml.library.data.common.reader_tools import Piece
 from roleml.library.data.common.source import Source
@@ -95,7 +95,7 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions, held_out: Collec
         files=files,
         notes=notes,
         warnings=warnings,
-        held_out_warning=warning_for_names(images),
+        held_out_error=error_for_names(images),
     )
     reader.check(source)
     return source

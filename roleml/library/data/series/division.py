@@ -45,7 +45,7 @@ def divide_windows(source: WindowSource, targets: Targets, options: DataOptions)
         given=given,
         owners=owners,
         order=source.clients,
-        held_out_warning=source.held_out_warning,
+        held_out_error=source.held_out_error,
         expected={*source.empty_clients, *source.owners} if is_natural else (),
         is_split=True,
     )

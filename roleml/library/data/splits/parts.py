@@ -54,7 +54,7 @@ class Parts:
         order: Sequence[str] = (),
         groups: Array | None = None,
         times: Array | None = None,
-        held_out_warning: str = "",
+        held_out_error: str = "",
         expected: Collection[str | None] = (),
         is_split: bool = False,
     ) -> None:
@@ -68,7 +68,7 @@ class Parts:
             order: the names of the first clients. The others are sorted.
             groups: a number for each sample; samples with the same one stay in one part.
             times: the time of each sample; the latest samples are for testing.
-            held_out_warning: the advice for too many `clients`, if some owners may be test data.
+            held_out_error: the advice for too many `clients`, if some owners may be test data.
             expected: the names of further clients, which may have no usable samples.
             is_split: True if `given` has the final splits, so that even an empty one gets no samples.
                 Held-out samples without a client are then dealt in contiguous stretches.
@@ -121,7 +121,7 @@ class Parts:
         else:
             self.clients = list(map(str, range(client_count)))
         if self.natural and len(self.clients) != len(names):
-            owner = self._merge_clients(owner, len(names), held_out_warning)
+            owner = self._merge_clients(owner, len(names), held_out_error)
         if empty:
             folders = {name for name in expected if isinstance(name, EmptyFolder)}
             self._record_empty_clients(passed, empty, folders, are_kept=self.clients is names)
@@ -282,7 +282,7 @@ class Parts:
             numbers, -1
         )[owner]
 
-    def _merge_clients(self, owner: Array, owner_count: int, held_out_warning: str) -> Array:
+    def _merge_clients(self, owner: Array, owner_count: int, held_out_error: str) -> Array:
         """Merge the `owner_count` clients that the data name at random into the fewer clients of the run.
 
         `owner` has each sample's original client number, or -1. Return each sample's new client number.
@@ -294,9 +294,7 @@ class Parts:
                 "others are held out; lower 'clients', or remove it",
             )
         if len(self.clients) > owner_count:
-            advice = held_out_warning or (
-                "remove 'clients', or write 'by: false' to redistribute all samples"
-            )
+            advice = held_out_error or ("remove 'clients', or write 'by: false' to redistribute all samples")
             raise option_error(
                 "clients",
                 f"is {len(self.clients)}, but the data have {owner_count} clients of their own; {advice}",
