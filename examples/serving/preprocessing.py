@@ -85,6 +85,8 @@ def sort_series(table, options, markers):
 def reject_other_steps(description):
     steps = set(description["options"]) - SUPPORTED - IRRELEVANT
     steps |= {column["kind"] for column in description["schema"]["inputs"]} - {"number", "date", "category"}
+    if description["options"].get("calibrate") == "client":
+        steps.remove("calibrate")
     if "reader" in (description.get("short_form") or {}).get("federated", {}):
         steps.add("reader")
     for style in description.get("styles", {}).values():

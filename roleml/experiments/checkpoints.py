@@ -12,6 +12,7 @@ from typing import Any
 
 from roleml.core.actor.checkpoints import SUFFIX, CheckpointError, read_saved_roles
 from roleml.experiments.datasets import first_data
+from roleml.experiments.detectors import lacks_detector_defaults, with_detector_defaults
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.in_steps import (
     began_in_steps,
@@ -106,11 +107,23 @@ class StartingPoint:
             self._seeds_objects = self.saved.seeds_objects
         if experiment.short is None and (rule := self._in_steps_of_handwritten()):
             experiment = experiment.with_config(with_reading_in_steps(experiment.config, rule))
+        if (
+            experiment.short is None
+            and lacks_detector_defaults(experiment.config)
+            and self._takes_new_defaults()
+        ):
+            experiment = experiment.with_config(with_detector_defaults(experiment.config))
         #: the experiment in which objects have the seed of the run
         if self._seeds_objects:
             self.seeded = experiment.with_run_seed()
         else:
             self.seeded = experiment
+
+    def _takes_new_defaults(self) -> bool:
+        """Return True for a new run, and for a resumed one that began with the defaults of a detector."""
+        if self.saved is None:
+            return not self.resumes
+        return not lacks_detector_defaults(self.saved.settings)
 
     def _in_steps_of_handwritten(self) -> bool | str:
         """Return the option `in_steps` for the data of handwritten roles, which all processes must share."""

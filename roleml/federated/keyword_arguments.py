@@ -192,10 +192,11 @@ class TrainKeywords(TypedDict, total=False):
     anomaly_quantile: Number | None
     """the quantile of a client's validation scores above which it flags an anomaly; by default 0.99."""
     threshold_without_anomalies: bool | None
-    """measure the threshold without the samples that contain a row which 'anomalies' marks."""
+    """measure the threshold without the samples that contain a row which 'anomalies' marks; on by
+    default."""
     calibrate: Literal["client", "series"] | None
-    """whether each client or each series has its own scales and anomaly threshold; by default each
-    client."""
+    """whether each client or each series has its own scales and anomaly threshold; by default each series,
+    or each client without 'series' or with 'group'."""
     schema: Mapping[str, Any] | None
     """the classes, columns and scaling that all clients use."""
     columns: Sequence[Any] | Array | None

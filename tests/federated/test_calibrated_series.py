@@ -19,7 +19,7 @@ from roleml.library.floors import FLOORS, Floors, impose
 from roleml.library.prediction.alarms import latest_flags
 from tests.federated.test_series import DETECTION, readings
 
-EACH = {**DETECTION, "series": "pump", "calibrate": "series", "anomaly_quantile": 0.9}
+EACH = {**DETECTION, "series": "pump", "anomaly_quantile": 0.9}
 LEVELS = {"small": 1, "large": 500, "middle": 20}
 SHARED = "several series share their scales"
 
@@ -132,21 +132,22 @@ def test_files_are_calibrated_by_their_names() -> None:
 @pytest.mark.parametrize(
     ("options", "is_shared"),
     [
-        ({"clients": 1}, True),
-        ({"clients": 3}, True),  # `predict` has one calibration for all rows
-        ({"by": "pump"}, False),
-        ({"clients": 1, "calibrate": "client"}, False),
-        ({"clients": 1, "target": "fault"}, False),
+        ({"clients": 1, "group": "pump"}, True),
+        ({"clients": 1, "group": "pump", "calibrate": "client"}, False),
+        ({"clients": 1, "group": "pump", "target": "fault"}, False),
+        ({"clients": 1}, False),
     ],
 )
-def test_a_warning_says_that_series_share_their_scales(options: dict[str, Any], is_shared: bool) -> None:
-    data = read(log_of(LEVELS), **{"target": False, "window": 4, "series": "pump", **options})
+def test_a_warning_says_that_group_makes_series_share_their_scales(
+    options: dict[str, Any], is_shared: bool
+) -> None:
+    log = log_of({**LEVELS, "fourth": 3, "fifth": 7})
+    data = read(log, **{"target": False, "window": 4, "series": "pump", **options})
     assert any(SHARED in warning for warning in data.warnings) == is_shared
 
 
-def test_without_the_option_the_summary_warns_and_earlier_releases_read_the_calibration(run: Any) -> None:
-    pooled = federated.train("mlp", log_of(LEVELS), series="pump", clients=1, **DETECTION)
-    assert SHARED in str(pooled)
+def test_calibrate_client_keeps_one_calibration(run: Any) -> None:
+    pooled = federated.train("mlp", log_of(LEVELS), series="pump", clients=1, calibrate="client", **DETECTION)
     stored = json.loads((pooled.folder / "calibration.json").read_text())
     assert (stored["format"], "series" in stored["clients"][""]) == (1, False)
     assert json.loads((run.folder / "calibration.json").read_text())["format"] == 2
@@ -201,7 +202,7 @@ def test_min_count_replaces_rare_values_in_a_short_series(
 )
 def test_a_calibration_that_cannot_work_is_rejected(options: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigError, match=f"calibrate.*{message}"):
-        federated.train("mlp", log_of(LEVELS), **{**EACH, **options})
+        federated.train("mlp", log_of(LEVELS), **{**EACH, "calibrate": "series", **options})
 
 
 @pytest.mark.parametrize("known", [{}, LEVELS], ids=["alone", "beside others"])

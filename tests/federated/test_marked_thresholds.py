@@ -55,14 +55,12 @@ def test_a_marked_fault_in_the_validation_rows_does_not_hide_the_next_one(capsys
         found = np.mean([answer["anomaly"] for answer in run.predict(next_fault)])
         return run, found, " ".join("".join(capsys.readouterr()).split())
 
-    run, found, shown = train()
+    run, found, shown = train(**{OPTION: False})
     assert found < 0.1
-    assert shown.count(f"validation rows {RAISED}") == 1
-    assert f"write '{OPTION}: true'" in shown
     threshold, expected = threshold_of(run, table, list(range(VALIDATION, TEST)))
     assert threshold == expected
 
-    run, found, shown = train(**{OPTION: True})
+    run, found, shown = train()
     assert found > 0.95
     assert RAISED not in shown
     assert "validation scores without marked rows" in shown
@@ -78,8 +76,6 @@ def test_each_window_with_a_marked_row_is_left_out(rows: list[int], stride: int)
     normal = normal_ends(table, ends)
     assert threshold_samples(table, stride=stride) == ("validation", normal)
     assert RAISED not in str(read(table, **READING, stride=stride).threshold_warnings)
-    without_option = read(table, **READING | {OPTION: None}, stride=stride)
-    assert bool(without_option.threshold_warnings) == (normal != ends)
 
 
 def test_single_rows_are_left_out_by_their_own_marks() -> None:
@@ -121,14 +117,6 @@ def test_the_normal_training_windows_stand_in_for_the_validation_set(validation:
     assert threshold_samples(table, validation=validation) == ("train", expected)
 
 
-def test_marked_training_rows_are_a_warning_only_without_a_validation_set() -> None:
-    table = with_fault(pump(0), [100])
-    reading = READING | {OPTION: None}
-    assert not read(table, **reading).threshold_warnings
-    (warning,) = read(table, **reading, validation=0).threshold_warnings
-    assert f"training rows {RAISED}" in warning
-
-
 def test_all_windows_count_with_a_warning_if_each_has_a_marked_row() -> None:
     table = with_fault(pump(0), range(0, ROWS, 4))
     assert threshold_samples(table) == ("validation", list(range(VALIDATION, TEST)))
@@ -143,18 +131,18 @@ def test_a_threshold_from_a_few_remaining_windows_is_a_warning(normal_windows: i
     assert ["fewer than 20 validation samples" in each for each in warnings] == [True] * is_warned
 
 
-@pytest.mark.parametrize("options", [{"by": "pump"}, {"series": "pump", "calibrate": "series", "clients": 1}])
+@pytest.mark.parametrize("options", [{"by": "pump"}, {"series": "pump", "clients": 1}])
 def test_each_client_or_series_leaves_out_its_own_marked_rows(options: dict) -> None:
     logs = {"north": with_fault(pump(0), [360]), "south": with_fault(pump(1, size=50), range(380, 390), 200)}
     logs = {name: table.assign(pump=name) for name, table in logs.items()}
-    run = federated.train("mlp", pd.concat(logs.values()), **DETECTION, **options, **{OPTION: True})
+    run = federated.train("mlp", pd.concat(logs.values()), **DETECTION, **options)
     for table in logs.values():
         threshold, expected = threshold_of(run, table, normal_ends(table, range(VALIDATION, TEST)))
         assert threshold == expected
 
 
 def test_a_reference_leaves_out_its_marked_rows_and_needs_none(caplog: Any) -> None:
-    run = federated.train("mlp", pump(0), clients=1, **DETECTION, **{OPTION: True})
+    run = federated.train("mlp", pump(0), clients=1, **DETECTION)
     table = with_fault(pump(1), range(370, 376))
     threshold, expected = threshold_of(
         federated.load(run, reference=table), table, normal_ends(table, range(VALIDATION, ROWS))
@@ -171,7 +159,7 @@ def test_a_reference_leaves_out_its_marked_rows_and_needs_none(caplog: Any) -> N
 
 
 def test_a_quiet_run_logs_the_warning_and_an_evaluation_has_none(caplog: Any, capsys: Any) -> None:
-    table = with_fault(pump(0), [100, 360])
+    table = with_fault(pump(0), range(0, ROWS, 4))
     run = federated.train("mlp", table, clients=1, **DETECTION)
     assert RAISED in caplog.text
     caplog.clear()

@@ -407,7 +407,7 @@ def test_what_cannot_work_is_rejected_before_the_run(
     assert not Path("runs").exists()
 
 
-@pytest.mark.parametrize("options", [FORECAST, DETECTION])
+@pytest.mark.parametrize("options", [FORECAST, DETECTION | {"calibrate": "client"}])
 def test_the_export_recipe_makes_the_same_windows(options: dict[str, Any], tables: dict) -> None:
     random = np.random.default_rng(0)
     both = pd.concat(

@@ -30,7 +30,7 @@ from roleml.library.prediction.ended_alarms import (
 from roleml.runs.folder import CALIBRATION
 from roleml.runs.newest_model import newest_model_in
 from tests.broker.fixtures import vhost_on
-from tests.federated.test_marked_thresholds import OPTION, RAISED, normal_ends, threshold_of, with_fault
+from tests.federated.test_marked_thresholds import OPTION, normal_ends, threshold_of, with_fault
 from tests.federated.test_series_scores import TEST, VALIDATION, pump
 from tests.hub.world import world_on, write
 
@@ -254,6 +254,7 @@ def test_only_the_owner_learns_that_a_few_marked_rows_raise_a_delivered_threshol
         threshold, expected = threshold_of(model, table, ends)
         assert threshold == expected
 
+    warning = "under 'report_data_problems' for a delivered model's threshold"
     sites = ["site-silent", "site-reporting"]
     table = with_fault(pump(0), [360, 361])
     table.to_csv(tmp_path / "log.csv", index=False)
@@ -265,19 +266,17 @@ def test_only_the_owner_learns_that_a_few_marked_rows_raise_a_delivered_threshol
         world.configure("site-silent", data={"log": "log.csv"}, min_count=5)
         world.configure("site-reporting", data={"log": "log.csv"}, min_count=5, report_data_problems=True)
         world.start_all("hub", *sites)
-        for model in deliver(2):
+        for model in deliver(2, "--set", f"{OPTION}=false"):
             assert_threshold(model, all_ends)
-        assert world.log("site-silent").count(RAISED) == 2, "from the training, and from the delivery"
 
-        silent, reporting = deliver(4, "--set", f"{OPTION}=true")
+        silent, reporting = deliver(4)
         assert_threshold(silent, normal_ends(table, all_ends))
-        assert world.log("site-silent").count(RAISED) == 2
         assert_threshold(reporting, all_ends)  # else its ended alarms could tell the two runs apart
-        assert "under 'report_data_problems'" in world.log("site-reporting")
-        assert RAISED not in world.log("hub") + "".join(capsys.readouterr())
+        assert warning in world.log("site-reporting")
+        assert warning not in world.log("hub") + "".join(capsys.readouterr())
     files = [each for each in tmp_path.rglob("*") if each.is_file()]
     with_warning = {
-        each.relative_to(tmp_path).parts[0] for each in files if RAISED.encode() in each.read_bytes()
+        each.relative_to(tmp_path).parts[0] for each in files if warning.encode() in each.read_bytes()
     }
     assert with_warning
     assert all("site-" in name for name in with_warning)

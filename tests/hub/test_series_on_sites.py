@@ -95,7 +95,8 @@ def test_each_device_measures_its_own_scales_and_threshold(world: Any, capsys: A
         assert np.mean(flags[:260]) < 0.15
         assert all(flags[270:285])
         (own,) = federated.load(world.folder / f"roleml-{site}/delivered/alice/model").calibrations.values()
-        assert own.scales["load"][0] == pytest.approx(readings(level, seed)["load"][:210].mean())
+        (of_series,) = own.series.values()
+        assert of_series.scales["load"][0] == pytest.approx(readings(level, seed)["load"][:210].mean())
     assert not list((world.folder / "roleml-hub").rglob("calibration.json"))
 
 

@@ -27,7 +27,7 @@ from roleml.library.scoring.series_terms import (
 from roleml.library.trainers.local_testing import LocalTester
 from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.result_lines import as_table
-from tests.federated.test_marked_thresholds import OPTION, RAISED, with_fault
+from tests.federated.test_marked_thresholds import OPTION, with_fault
 from tests.federated.test_series_scores import (
     PERIODS,
     ROWS,
@@ -199,14 +199,14 @@ def test_runs_with_and_without_marked_rows_in_the_threshold_differ_only_by_enoug
     tables = {name: with_fault(table, range(360, 360 + marked_rows)) for name, table in PUMPS.items()}
     nights = sites_with(tables, is_secure=True)
     shares = []
-    for options in ({}, {OPTION: True}):
+    for options in ({OPTION: False}, {}):
         night = nights.run(DETECTION | options, {"min_count": 5}, deliver_if=None)
         shares.append({name: each for name, each in night.run.returned.items() if "flagged" in name})
-        to_owner = [line for line in capsys.readouterr().err.splitlines() if RAISED in line]
-        assert bool(to_owner) == (not options)
+        to_owner = [line for line in capsys.readouterr().err.splitlines() if "are too few" in line]
+        assert bool(to_owner) == (not options and marked_rows < 5)
         assert all(line.startswith(floors.OWNER_WARNING) for line in to_owner)
-        assert RAISED not in repr(night.seen.sent)
-        assert (CaveatKind.FLAGS_MAY_BE_TOO_FEW in kinds_of(night)) == bool(options)
+        assert "are too few" not in repr(night.seen.sent)
+        assert (CaveatKind.FLAGS_MAY_BE_TOO_FEW in kinds_of(night)) == (not options)
     assert "clients.test_flagged.marked" in shares[0]
     assert (shares[0] == shares[1]) == (marked_rows < 5)
 

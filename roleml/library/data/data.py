@@ -23,6 +23,7 @@ from roleml.library.data.common.decisions import (
     decisions_from_text,
 )
 from roleml.library.data.common.options import (
+    DETECTOR_OPTIONS,
     FOUND_SLOW,
     IF_SLOW,
     IN_STEPS,
@@ -191,7 +192,10 @@ def _read_in_one_way(
     if isinstance(source, Data):
         data = source
         options = DataOptions.checked({**vars(source.options), **arguments})
-        for name in arguments.keys() - _BATCH_OPTIONS:
+        unset = {name for name in DETECTOR_OPTIONS if getattr(data.options, name) is None}
+        if unset & arguments.keys():  # they change neither the samples nor the splits
+            check_series_options(options)
+        for name in arguments.keys() - _BATCH_OPTIONS - unset:
             value = getattr(options, name)
             used_value = getattr(data.options, name)
             if value is not used_value and value != used_value:

@@ -280,7 +280,9 @@ class SeriesData(Data):
         return owners
 
     def _series_share_scales_unasked(self) -> bool:
-        """Return True if several series get one calibration, and `calibrate` does not say that they shall."""
+        """Return True if `group` gives several series one calibration, and `calibrate` does not agree."""
+        if self.options.group is None:
+            return False
         if self._owners is None or self.options.series is None or self.options.calibrate is not None:
             return False
         assert isinstance(self.source, WindowSource)
@@ -418,18 +420,19 @@ class SeriesData(Data):
         assert self.marks is not None
         return MarkedRows(self.source, self.marks)
 
-    @cached_property
+    @property
     def threshold_warnings(self) -> list[str]:
-        """The distinct warnings about marked rows among the samples of any threshold."""
-        if self.marks is None:
-            return []
-        has_option = bool(self.options.threshold_without_anomalies)
+        """The distinct warnings that too few samples without a marked row remain for a threshold."""
+        return self._warnings_of_marked_rows if self.options.threshold_without_anomalies else []
+
+    @cached_property
+    def _warnings_of_marked_rows(self) -> list[str]:
         warnings = []
         with OptionalSearch("the samples of the threshold for marked rows"):
             for client in range(len(self.clients)) if self.clients else [None]:
                 for series in [None] if self.calibrated_series is None else self.trained_series(client):
                     samples = self._validation_and_training(client, series)
-                    warnings.append(self._marked_rows.threshold_warning(*samples, has_option=has_option))
+                    warnings.append(self._marked_rows.threshold_warning(*samples))
         return list(dict.fromkeys(filter(None, warnings)))
 
     def warn_site_of_marked_rows(self) -> None:

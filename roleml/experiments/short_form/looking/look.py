@@ -20,13 +20,16 @@ from roleml.experiments.short_form.looking.models import build_once, rehearsed_m
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.experiments.short_form.looking.table_decisions import decide_tables
 from roleml.experiments.short_form.looking.tested_model import decide_test, with_stored_preprocessing
+from roleml.library.data.common.options import detector_defaults
 from roleml.library.data.divided_data import require_trainable
 from roleml.library.data.series.options import SERIES_OPTIONS
 from roleml.library.data.series.schemas import why_records_are_exposed
+from roleml.library.data.series_data import SeriesData
 from roleml.library.models.files import model_file
 from roleml.shared.errors import option_error
 from roleml.shared.forks import avoid_inherited_threads
 from roleml.shared.launchers import launcher_command
+from roleml.shared.named import with_objects
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
@@ -67,6 +70,8 @@ def choose_batches(plan: Plan, stored: StoredDecisions | None, *, tries: bool = 
         continued = plan.continuing(stored)
         if continued is not plan:
             return with_held_out_batch_sizes(continued) if tries and stored.rebatched_all_tests else continued
+    if stored.data is None and not (stored.is_old or plan.uses_columns):
+        plan = _with_detector_defaults(plan)
     try:
         guessed = adapt_data_to_model(plan) if tries else plan
     except ValueError:  # today's rules may refuse the data with which a resumed run began
@@ -77,6 +82,21 @@ def choose_batches(plan: Plan, stored: StoredDecisions | None, *, tries: bool = 
     if stored.assumed is None:
         return guessed.continuing(stored)
     return guessed
+
+
+def _with_detector_defaults(plan: Plan) -> Plan:
+    """Return the plan of a new run with its `detector_defaults`. `start_from` passes on its `calibrate`."""
+    options = dict(plan.given)
+    source = with_objects(plan.options.data)
+    if isinstance(source, SeriesData):
+        options = vars(source.options) | options
+    earlier = plan.earlier if options.get("series") is not None else None
+    if earlier is not None and earlier.schema.reconstructs:
+        options.setdefault("target", False)
+    defaults = detector_defaults(options)
+    if earlier is not None and "calibrate" in defaults:
+        defaults["calibrate"] = earlier.stored.description["options"].get("calibrate", "client")
+    return plan.assuming(**defaults) if defaults else plan
 
 
 def decide(plan: Plan) -> Decisions:

@@ -24,6 +24,7 @@ from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisio
 from roleml.experiments.short_form.earlier.stored_model import StoredModel
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.common.options import (
+    DETECTOR_OPTIONS,
     DIVISION,
     FOUND_SLOW,
     IF_SLOW,
@@ -206,8 +207,9 @@ class Plan(PlanOptions):
             read_streams(source, in_steps=self._stream_rule(), loads_as_released=as_released)
             if not source.clients:
                 raise option_error("data", "are not divided; pass 'clients' or 'by' to 'read'")
-            if REBATCHED_PARTS in self.assumed:
-                options[REBATCHED_PARTS] = self.assumed[REBATCHED_PARTS]
+            for name in (REBATCHED_PARTS, *DETECTOR_OPTIONS):
+                if name in self.assumed:
+                    options[name] = self.assumed[name]
             return {**options, "seed": source.options.seed}
         if "clients" not in options and isinstance(self.options.sizes, list):
             options["clients"] = len(self.options.sizes)

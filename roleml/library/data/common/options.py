@@ -31,6 +31,8 @@ OF_FILES = (
 )
 #: the options for logs that are still being written, each with the value that switches it off
 LOG_OPTIONS = {"resample": 0, "latest": 0, "bad_lines": "error"}
+#: the options of an anomaly detector that get their defaults when a run begins: see `detector_defaults`
+DETECTOR_OPTIONS = ("threshold_without_anomalies", "calibrate")
 #: the argument of `read` with which a continued run gets its schema and parts: see `decisions.py`
 STORED_DECISIONS = "stored_decisions"
 #: the argument of `batches` with which a real site shuffles like the simulated client of that number
@@ -209,7 +211,8 @@ class ReadOptions:
     threshold_without_anomalies: Annotated[
         bool | None,
         Option(
-            "measure the threshold without the samples that contain a row which 'anomalies' marks",
+            "measure the threshold without the samples that contain a row which 'anomalies' marks; on by "
+            "default",
             group=HelpGroup.SERIES,
         ),
     ] = None
@@ -217,7 +220,7 @@ class ReadOptions:
         Literal["client", "series"] | None,
         Option(
             "whether each client or each series has its own scales and anomaly threshold; by default each "
-            "client",
+            "series, or each client without 'series' or with 'group'",
             group=HelpGroup.SERIES,
             in_tests="used",
         ),
@@ -658,6 +661,21 @@ def schema_columns(schema: Mapping[str, Any] | None) -> list[Any]:
     """Return the names of the inputs and of the target in the option `schema`."""
     schema = schema or {}
     return [*(each["name"] for each in schema.get("inputs", ())), *listed(schema.get("target"))]
+
+
+def detector_defaults(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values that a new run gives to those `DETECTOR_OPTIONS` which are not set.
+
+    The run stores them. In a stored run or model that lacks them, marked rows count for the threshold, and
+    each client has one calibration.
+    """
+    defaults: dict[str, Any] = {}
+    if options.get("anomalies"):
+        defaults["threshold_without_anomalies"] = True
+    is_detector = options.get("target") is False and options.get("reconstruct") is not False
+    if is_detector and options.get("series") is not None and options.get("group") is None:
+        defaults["calibrate"] = "series"
+    return {name: value for name, value in defaults.items() if options.get(name) is None}
 
 
 def log_options_in_use(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -21,7 +21,7 @@ UNMARKED = -1
 _MARKS = {"true": 1, "yes": 1, "1": 1, "false": 0, "no": 0, "0": 0}
 SHARED_SCALES = (
     "several series share their scales and their anomaly threshold, so 'predict' may miss a fault of a small "
-    "machine, even if the test's scores are good; write 'calibrate: series' to measure each series, or "
+    "machine, even if the test's scores are good; remove 'group' to measure each series, or write "
     "'calibrate: client' if they are alike"
 )
 

@@ -82,15 +82,13 @@ class MarkedRows:
         marked_rows = np.count_nonzero(self._is_marked[covered_positions(indices, self._window)])
         return bool(min(marked_rows, marked_samples) < least or 0 < normal_samples < least)
 
-    def threshold_warning(self, validation: Array, training: Array, *, has_option: bool) -> str | None:
+    def threshold_warning(self, validation: Array, training: Array) -> str | None:
         """Return a warning if marked rows raise the threshold of these samples, or leave too few for it."""
         usual = choose_split(validation, training)
-        chosen = self.choose_normal(validation, training, leaves_site=False) if has_option else usual
+        chosen = self.choose_normal(validation, training, leaves_site=False)
         rows = "training" if chosen.split == "train" else chosen.split
         if self.has_marked_row[chosen.indices].any():
-            remedy = "write 'threshold_without_anomalies: true' to leave them out"
-            if has_option:
-                remedy = "a client or series has no sample without a marked row, so add normal rows"
+            remedy = "a client or series has no sample without a marked row, so add normal rows"
             finding = f"the marked anomalies in the {rows} rows raise the threshold"
             return f"{finding}, so later faults may be missed; {remedy}"
         if len(chosen.indices) < min(_FEWEST_SAMPLES, len(usual.indices)):
