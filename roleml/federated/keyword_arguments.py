@@ -277,8 +277,8 @@ class TrainKeywords(TypedDict, total=False):
     normalize: bool | None
     """scale inputs to mean 0 and standard deviation 1; default for tables."""
     channel_axis: Integer | None
-    """the axis whose entries 'normalize' scales separately; by default 1, and -1 for arrays such as
-    (samples, steps, sensors)."""
+    """the axis whose entries 'normalize' scales separately; 1 if the channels come first, and -1 for arrays
+    such as (samples, steps, sensors)."""
 
 
 class StatisticsKeywords(TypedDict, total=False):

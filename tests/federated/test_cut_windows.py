@@ -19,6 +19,7 @@ from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.packing import Draft
+from roleml.library.data import divided_data
 from roleml.shared.usage import CommandError
 
 RANDOM = np.random.default_rng(0)
@@ -119,15 +120,32 @@ def test_a_model_that_fails_on_a_column_of_matrices_is_told_that_it_is_flattened
     assert "matrices" not in str(raised.value)
 
 
-def test_the_channel_axis_lets_a_model_learn_from_a_sensor_with_a_small_scale(caplog: Any) -> None:
+def test_the_channel_axis_lets_a_model_learn_from_a_sensor_with_a_small_scale() -> None:
     options = {"normalize": True, "clients": 2, "rounds": 8, "batch_size": 8}
     assert train("mlp", (SENSORS, Y), channel_axis=-1, **options).result["test_accuracy"] > 0.9
-    assert "treats axis 1" not in caplog.text
-    assert train("mlp", (SENSORS, Y), **options).result["test_accuracy"] < 0.75
-    assert "'normalize' treats axis 1 of (samples, 10, 3)" in caplog.text
+    assert train("mlp", (SENSORS, Y), channel_axis=1, **options).result["test_accuracy"] < 0.75
+    with pytest.raises(ConfigError, match=r"which axis of \(samples, 10, 3\).*'channel_axis: -1'"):
+        train("mlp", (SENSORS, Y), **options)
 
 
-def test_a_stored_model_keeps_its_channel_axis(caplog: Any) -> None:
+def test_a_submission_needs_the_channel_axis_too() -> None:
+    np.savez("w.npz", x=SENSORS, y=Y)
+    with pytest.raises(ConfigError, match="'channel_axis: -1'"):
+        needs(normalize=True)
+
+
+def test_a_run_that_began_without_a_channel_axis_resumes(monkeypatch: Any) -> None:
+    np.savez("w.npz", x=SENSORS, y=Y)
+    options = {"normalize": True, "clients": 2, "checkpoint": "saved", "resume": True}
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(divided_data, "axis_error", lambda _: "")
+        train("mlp", "w.npz", **options | {"rounds": 1})
+    continued = train("mlp", "w.npz", **options | {"rounds": 2})
+    whole = train("mlp", "w.npz", normalize=True, clients=2, channel_axis=1, rounds=2)
+    np.testing.assert_array_equal(continued.predict_proba(SENSORS), whole.predict_proba(SENSORS))
+
+
+def test_a_stored_model_keeps_its_channel_axis() -> None:
     np.savez("w.npz", x=SENSORS, y=Y)
     arguments = ["train", "w.npz", "--model", "mlp", "--clients", "2", "--rounds", "1", "--output", "first"]
     assert main([*arguments, "--normalize", "--channel-axis", "-1"]) == 0
@@ -140,7 +158,6 @@ def test_a_stored_model_keeps_its_channel_axis(caplog: Any) -> None:
     tested = federated.evaluate("first", "w.npz", quiet=True)
     right = np.equal(federated.load("first").predict(SENSORS), Y)
     assert tested.result["test_accuracy"] == pytest.approx(right.mean())
-    assert "treats axis 1" not in caplog.text
     with pytest.raises(ConfigError, match="has scales for axis -1"):
         train("mlp", "w.npz", start_from="first", normalize=True, channel_axis=1)
 
@@ -150,7 +167,7 @@ def test_a_resumed_run_keeps_its_channel_axis() -> None:
     saved = {"checkpoint": "saved", "resume": True}
     train("mlp", (SENSORS, Y), **options, **saved)
     with pytest.raises(CommandError, match="channel_axis"):
-        train("mlp", (SENSORS, Y), rounds=2, **options | {"channel_axis": None}, **saved)
+        train("mlp", (SENSORS, Y), rounds=2, **options | {"channel_axis": 1}, **saved)
     resumed = train("mlp", (SENSORS, Y), rounds=2, **options, **saved)
     assert weights(resumed) == weights(train("mlp", (SENSORS, Y), rounds=2, **options))
 
@@ -164,7 +181,7 @@ def needs(**options: Any) -> list[str]:
 def test_a_submission_names_the_features_that_earlier_sites_lack() -> None:
     np.savez("w.npz", x=SENSORS, y=Y, recording=np.arange(120) // 4)
     train("mlp", "w.npz", clients=1, normalize=True, channel_axis=-1, output="first")
-    assert needs(normalize=True, by="recording") == []
+    assert needs(by="recording") == []
     assert needs(normalize=True, channel_axis=-1) == ["channel_axis"]
     assert "channel_axis" in needs(start_from="first")
     assert "channel_axis" in needs(start_from="first", data="elsewhere")

@@ -167,6 +167,16 @@ def test_a_loss_gets_a_column_of_labels_if_it_would_broadcast_a_row() -> None:
     assert run.result["test_r2"] > 0.99
 
 
+@pytest.mark.filterwarnings("ignore:Using a target size")
+@pytest.mark.parametrize(
+    "loss", [lambda out, y: (out - y).square().mean(), lambda out, y: nn.functional.mse_loss(out, y)]
+)
+@pytest.mark.parametrize("data", [(X, X[:, 0]), TensorDataset(X, X[:, 0])], ids=["arrays", "dataset"])
+def test_a_loss_that_broadcasts_the_labels_stops_before_the_run(loss: Any, data: Any) -> None:
+    with pytest.raises(ConfigError, match=r"labels\.reshape\(outputs\.shape\)"):
+        train(nn.Linear(4, 1), data, loss=loss)
+
+
 def test_a_loss_of_distances_has_no_accuracy_and_one_of_classes_has() -> None:
     distances = train(mlp(4, 2), (X, Y), loss=lambda out, y: (out @ out.T * (y[:, None] != y)).mean())
     classes = train(mlp(4, 2), (X, Y), loss=lambda out, y: nn.functional.cross_entropy(out, y))

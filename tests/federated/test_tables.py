@@ -63,7 +63,10 @@ def test_a_resumed_training_has_the_trees_of_an_uninterrupted_one() -> None:
     resumed = federated.train("trees", CLINICS, rounds=4, checkpoint="saved", resume=True, **SMALL)
     assert (resumed.model.to_json(), resumed.result) == (whole.model.to_json(), whole.result)
     assert [[row["round"] for row in run.metrics] for run in (whole, resumed)] == [[1, 2, 3, 4], [3, 4]]
-    assert whole.predict({"Glucose": [3, 11], "age": [30, 90], "ward": ["new", None]}) == ["no", "yes"]
+    rows = {"Glucose": [3, 11], "age": [30, 90], "ward": ["new", None]}
+    assert whole.predict(rows | {"admitted": [None] * 2, "bmi": [None] * 2}) == ["no", "yes"]
+    with pytest.raises(ValueError, match="lack the model's column 'admitted', 'bmi'"):
+        whole.predict(rows)
 
 
 def test_trees_learn_from_arrays() -> None:

@@ -14,6 +14,7 @@ from sklearn.metrics import f1_score
 from torch.utils.data import DataLoader, TensorDataset
 
 from roleml import federated
+from roleml.core.builders.errors import ConfigError
 from roleml.experiments.short_form.expansion import complete
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.needed_features import needed_features
@@ -614,3 +615,25 @@ class OfWindows(lightning.LightningModule):
 @pytest.mark.parametrize(("options", "shape"), SERIES_TASKS)
 def test_a_module_learns_from_the_windows_of_a_table(options: dict[str, Any], shape: tuple[int, ...]) -> None:
     check_windows(OfWindows, options, shape)
+
+
+class Broadcasting(lightning.LightningModule):
+    def __init__(self):
+        super().__init__()
+        self.layer = torch.nn.Linear(4, 1)
+
+    def forward(self, x):
+        return self.layer(x)
+
+    def training_step(self, batch, _):
+        x, y = batch
+        return (self(x) - y).square().mean()
+
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), lr=0.1)
+
+
+def test_a_training_step_that_broadcasts_the_labels_stops():
+    x = np.random.default_rng(0).normal(size=(80, 4)).astype("float32")
+    with pytest.raises(ConfigError, match=r"training_step combines the shapes \(n, 1\) and \(n,\)"):
+        federated.train(Broadcasting(), (x, x[:, 0]), clients=2, rounds=1, quiet=True)

@@ -117,10 +117,11 @@ class Forest:
         options["schema"] = {"target": [self.problem.target]}  # so that a `.txt` file counts as a table
         given = {key_of(name): name for name in _column_names(rows, options)}
         names = {name: given[key_of(name)] for name in inputs if key_of(name) in given}
-        if not names:
-            raise ValueError(f"the rows have none of the model's columns: {', '.join(inputs)}")
-        for name in inputs.keys() - names.keys():
-            warn_once(logger, f"the rows lack the column {name!r}, so its values are treated as missing")
+        if missing := [repr(name) for name in inputs if name not in names]:
+            raise ValueError(
+                f"the rows lack the model's column {some(missing)}; if it has another name, write 'rename'. "
+                "If its values are unknown, add it with empty cells"
+            )
         types = {own: inputs[name] for name, own in names.items()}
         options["schema"]["styles"] = {own: styles[name] for name, own in names.items() if name in styles}
         source = open_source(rows, DataOptions.checked({**options, "types": types}))

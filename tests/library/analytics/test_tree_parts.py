@@ -271,14 +271,11 @@ def test_the_importance_of_a_column_is_its_share_of_the_gain() -> None:
     assert Forest(NUMBERS).importances() == {"age": 0, "ward": 0}
 
 
-def test_new_rows_may_lack_some_columns_but_not_all() -> None:
+def test_new_rows_need_each_column_but_its_cells_may_be_empty() -> None:
     forest = Forest(NUMBERS, [TREE])
-    assert forest.predict({"age": [20.5, 70.5]}).tolist() == [11, 12]
-    assert logged_warnings.texts() == [
-        "the rows lack the column 'ward', so its values are treated as missing"
-    ]
-    with pytest.raises(ValueError, match="none of the model's columns: age, ward"):
-        forest.predict({"size": [1.5, 2.5]})
+    assert forest.predict({"age": [20.5, 70.5], "ward": [None, None]}).tolist() == [11, 12]
+    with pytest.raises(ValueError, match=r"lack the model's column 'ward'; .*'rename'"):
+        forest.predict({"age": [20.5, 70.5], "unit": ["a", "b"]})
 
 
 def test_margins_continue_from_earlier_ones_without_changing_them() -> None:

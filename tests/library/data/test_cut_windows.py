@@ -297,14 +297,14 @@ def test_the_schema_carries_the_axis_and_is_unchanged_by_default() -> None:
         (X[:, 0], False),
     ],
 )
-def test_a_warning_names_the_scaled_axis_where_it_is_in_doubt(x: Any, is_in_doubt: bool) -> None:
+def test_the_description_asks_for_the_axis_where_it_is_in_doubt(x: Any, is_in_doubt: bool) -> None:
     warnings = [text for label, text in read((x, Y), normalize=True).describe() if label == "warning"]
-    assert ["treats axis 1" in text for text in warnings] == [True] * is_in_doubt
+    assert ["cannot tell which axis" in text for text in warnings] == [True] * is_in_doubt
     assert read((x, Y)).transform_warnings() == []
 
 
 @pytest.mark.extra
-def test_the_scaled_axis_of_a_torch_dataset_with_more_sensors_than_steps_is_named() -> None:
+def test_the_scaled_axis_of_a_torch_dataset_with_more_sensors_than_steps_is_asked_for() -> None:
     import torch
 
     class Windows(torch.utils.data.Dataset):
@@ -314,10 +314,10 @@ def test_the_scaled_axis_of_a_torch_dataset_with_more_sensors_than_steps_is_name
         def __getitem__(self, index: int) -> Any:
             return torch.tensor(np.tile(SENSORS[index], 8)), int(Y[index])
 
-    (warning,) = read(Windows(), normalize=True).transform_warnings()
-    assert "treats axis 1 of (samples, 10, 24)" in warning
+    with pytest.raises(ValueError, match=r"which axis of \(samples, 10, 24\)"):
+        read(Windows(), normalize=True).batches("train")
     for axis in (1, -1):
-        assert read(Windows(), normalize=True, channel_axis=axis).transform_warnings() == []
+        assert read(Windows(), normalize=True, channel_axis=axis).batches("train")
 
 
 @pytest.mark.parametrize(

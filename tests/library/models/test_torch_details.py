@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import math
 from collections.abc import Iterator
@@ -117,21 +118,21 @@ def test_numbers_of_64_bits_get_the_type_of_the_model(kind: torch.dtype) -> None
 
 
 @pytest.mark.parametrize(
-    ("size", "loss", "warns"),
+    ("size", "loss", "stops"),
     [
         (3, lambda outputs, y: (outputs - y).mean(), True),
         (3, lambda outputs, y: (y - outputs).mean(), True),
         (1, lambda outputs, y: (outputs - y).mean(), False),
         (3, lambda outputs, y: (outputs - y.reshape_as(outputs)).mean(), False),
         (3, lambda outputs, y: (outputs.expand(3, 3) * 2).mean(), False),
+        (3, lambda outputs, y: ((outputs - outputs.flatten()) * (y[:, None] > y)).mean(), False),
+        (3, lambda outputs, y: (outputs - y[None]).mean(), False),
     ],
-    ids=range(5),
+    ids=range(7),
 )
-def test_a_loss_that_compares_each_output_with_all_labels_has_a_warning(
-    size: int, loss: Any, warns: bool
-) -> None:
-    loss_of(linear(1), loss, torch.ones(size, 1), torch.ones(size))
-    assert ["(n, n)" in text for text in logged_warnings.texts()] == [True] * warns
+def test_a_loss_that_compares_each_output_with_all_labels_stops(size: int, loss: Any, stops: bool) -> None:
+    with pytest.raises(ValueError, match=r"\(n, n\)") if stops else contextlib.nullcontext():
+        loss_of(linear(1), loss, torch.ones(size, 1), torch.arange(float(size)))
 
 
 def test_an_optimiser_may_clear_its_gradients_in_its_own_way() -> None:

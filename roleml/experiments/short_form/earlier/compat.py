@@ -73,6 +73,7 @@ def _first_guesses(
     """Work out the schema and train/test split that release 5c1518a chose, since it did not store them."""
     from roleml.library.data.compat import decisions_of_first_guesses  # needs NumPy
     from roleml.library.data.data import read_configured
+    from roleml.library.data.divided_data import training_error
 
     is_sweep = stored.seed is None
     seed = stored.seed or 0
@@ -81,6 +82,6 @@ def _first_guesses(
     seeded = {**reading, "seed": seed}
     guesses = decisions_of_first_guesses(seeded, passes_before=passes_before, divides=not is_sweep)
     data = read_configured(seeded)
-    if (is_of_script and stored.seed) or (data.source.held_out_error and not is_sweep):
+    if (is_of_script and stored.seed) or (training_error(data) and not is_sweep):
         return {"parts": data.parts.to_dict(), **guesses}
     return guesses

@@ -35,11 +35,9 @@ class _Fit(IntEnum):
     FAILS = 0
     #: the trial fails, but the user's own training loop may still work
     UNTESTED = 1
-    #: the loss broadcasts, and so compares each output with the labels of other samples
-    CROSSED = 2
     #: the loss works, but outputs cannot be matched with labels to compute scores
-    UNSCORED = 3
-    FITS = 4
+    UNSCORED = 2
+    FITS = 3
 
 
 def adapt_data_to_model(plan: Plan) -> Plan:
@@ -153,8 +151,6 @@ def _try_model(plan: Plan) -> _Fit:
         return _Fit.FAILS
     if "failure" in findings:
         return _Fit.UNTESTED
-    if findings.get("crossed"):
-        return _Fit.CROSSED
     if findings.get("match", "each") is None:
         return _Fit.UNSCORED
     return _Fit.FITS

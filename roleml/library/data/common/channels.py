@@ -59,12 +59,11 @@ def may_have_channels_last(shape: Sequence[int]) -> bool:
     return len(shape) == 2 or (len(shape) > 2 and shape[0] >= shape[-1])
 
 
-def axis_warning(shape: Sequence[int]) -> str:
-    """Return the warning that `normalize` has taken axis 1 for the channels of samples with this shape."""
+def unclear_axis_error(shape: Sequence[int]) -> str:
+    """Return the error that `normalize` cannot tell which axis of such samples has the channels."""
     return (
-        f"'normalize' treats axis 1 of {_batch_shape(shape)} as the channels, and scales each of its "
-        f"{shape[0]:,} entries; if the last axis has the sensors or colours, write 'channel_axis: -1'. "
-        "Otherwise, write 'channel_axis: 1'"
+        f"'normalize' cannot tell which axis of {_batch_shape(shape)} has the channels; if the last axis has "
+        "the sensors or colours, write 'channel_axis: -1'. Otherwise, write 'channel_axis: 1'"
     )
 
 

@@ -557,8 +557,8 @@ class DataOptions(BatchOptions, ReadOptions):
     channel_axis: Annotated[
         int | None,
         Option(
-            "the axis whose entries 'normalize' scales separately; by default 1, and -1 for arrays such as "
-            "(samples, steps, sensors)",
+            "the axis whose entries 'normalize' scales separately; 1 if the channels come first, and -1 for "
+            "arrays such as (samples, steps, sensors)",
             group=HelpGroup.READING,
             in_tests="used",
         ),

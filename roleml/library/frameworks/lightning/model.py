@@ -219,12 +219,7 @@ class LightningModel(ModuleModel):
                 text += "; clients do not validate while they train, so read it in on_validation_end"
             # the traceback lets the message name the user's line
             raise ValueError(text).with_traceback(error.__traceback__) from error
-        if watch.has_seen and not isinstance(batch, RawBatch):
-            warn_once(
-                logger,
-                "training_step combines the shapes (n, 1) and (n,) to (n, n), so it may compare each output "
-                "with the labels of all samples; write labels.reshape(outputs.shape) in it",
-            )
+        watch.require_no_broadcast("training_step")
         return bool(watch.has_cross_entropy)
 
     @advisory("the hooks of the LightningModule")

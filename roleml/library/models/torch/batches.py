@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import operator
 from collections.abc import Sequence
 from typing import Any
@@ -13,10 +12,7 @@ from torch import nn
 from torch.optim import Optimizer
 from torch.overrides import TorchFunctionMode
 
-from roleml.core.logs import warn_once
 from roleml.library.models.torch.normalisation import outputs_of
-
-logger = logging.getLogger("roleml.models")
 
 Batch = tuple[torch.Tensor, torch.Tensor]
 
@@ -36,6 +32,14 @@ ELEMENTWISE_LOSSES = frozenset(
         nn.SmoothL1Loss,
         nn.SoftMarginLoss,
     }
+)
+#: Functions that broadcast outputs and labels, and return only the mean.
+_BROADCASTING_LOSSES = (
+    nn.functional.huber_loss,
+    nn.functional.l1_loss,
+    nn.functional.mse_loss,
+    nn.functional.poisson_nll_loss,
+    nn.functional.smooth_l1_loss,
 )
 #: The output from which on a sample belongs to the second of two classes.
 THRESHOLDS = {nn.BCELoss: 0.5, nn.BCEWithLogitsLoss: 0.0}
@@ -121,19 +125,14 @@ def loss_of(
 
 
 def loss_of_outputs(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> torch.Tensor:
-    """Return the loss of a module's outputs for the labels `y`. Warn if the loss broadcasts them wrongly."""
+    """Return the loss of a module's outputs for the labels `y`. Raise ValueError if it broadcasts them."""
     labels = labels_for_loss(criterion, outputs, y)
     if type(criterion) in CLASS_LOSSES or not _are_vector_and_column(outputs, labels):
         loss: torch.Tensor = criterion(outputs, labels)
         return loss
     with BroadcastWatch() as watch:
         watched_loss: torch.Tensor = criterion(outputs, labels)
-    if watch.has_seen:
-        warn_once(
-            logger,
-            "the loss combines the shapes (n, 1) and (n,) to (n, n), so it may compare each output with "
-            "the labels of all samples; write labels.reshape(outputs.shape) in it",
-        )
+    watch.require_no_broadcast("the loss")
     return watched_loss
 
 
@@ -146,21 +145,30 @@ def _are_vector_and_column(first: Any, second: Any) -> bool:
 class BroadcastWatch(TorchFunctionMode):
     """A context that detects a user's loss broadcasting the shapes `(n,)` and `(n, 1)` to `(n, n)`.
 
-    The labels cannot get another shape instead, since the loss may reshape them itself.
+    The labels cannot get another shape instead, since the loss may reshape them itself. A pairwise loss
+    may compare a vector with itself, as in `y[:, None] > y`.
     """
 
-    has_seen = False
+    _has_seen = False
 
     def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        """Run a torch function, and set `has_seen` if it broadcasts `(n,)` and `(n, 1)` to `(n, n)`."""
+        """Run a torch function, and remember if it broadcasts `(n,)` and `(n, 1)` to `(n, n)`."""
         result = func(*args, **(kwargs or {}))
-        if (
-            len(args) > 1
-            and _are_vector_and_column(*args[:2])
-            and getattr(result, "shape", ()) == (len(args[0]),) * 2
-        ):
-            self.has_seen = True
+        if len(args) > 1 and _are_vector_and_column(*args[:2]):
+            first, second = args[:2]
+            is_square = getattr(result, "shape", ()) == (len(first),) * 2
+            if func in _BROADCASTING_LOSSES or (is_square and (first.flatten() != second.flatten()).any()):
+                self._has_seen = True
         return result
+
+    def require_no_broadcast(self, culprit: str) -> None:
+        """Raise ValueError if the watched code, which the message calls `culprit`, has broadcast."""
+        if self._has_seen:
+            raise ValueError(
+                f"{culprit} combines the shapes (n, 1) and (n,) to (n, n), so it compares each output with "
+                "the labels of all samples; write labels.reshape(outputs.shape) in it. If you mean all "
+                "pairs, give the vector the shape (1, n)"
+            )
 
 
 def read_numbers(values: Sequence[float | torch.Tensor]) -> list[float]:

@@ -83,7 +83,6 @@ def probe_module(
     - `logits`: True if the loss gets only the attribute `logits` of the outputs.
     - `flat`: True if there is one row of outputs per sample.
     - `trains`: True if the module returns its loss only in training mode.
-    - `crossed`: True if the loss broadcasts the shapes `(n,)` and `(n, 1)`.
     - `unusual`: True if `default_xy_test` cannot evaluate the module.
     - `arranges`: True if `default_xy_train` cannot train it.
 
@@ -178,9 +177,7 @@ def probe_module(
     is_plain &= settings.ignore_index in (None, getattr(criterion, "ignore_index", None))
     findings["unusual"] = is_raw or not is_plain or not isinstance(loss_input, torch.Tensor)
     findings["arranges"] = is_raw or match == "classes-last" or not isinstance(loss_input, torch.Tensor)
-    needs_sample = (
-        findings["unusual"] or findings.keys() & {"link", "crossed", "one_class"} or input_dtype == "int64"
-    )
+    needs_sample = findings["unusual"] or findings.keys() & {"link", "one_class"} or input_dtype == "int64"
     return findings, not needs_sample and _accepts_input(module, blank)
 
 
@@ -340,8 +337,7 @@ def _try_loss(
 ) -> dict[str, Any]:
     """Check that a loss function returns one number for a module's outputs. Raises ValueError if not.
 
-    The returned dict has `logits: True` if the loss only works on `outputs.logits`, and `crossed: True` if it
-    broadcasts the shapes `(n,)` and `(n, 1)`.
+    The returned dict has `logits: True` if the loss only works on `outputs.logits`.
 
     Args:
         match: "classes-last" if the class scores are in the last dimension of the outputs.
@@ -366,12 +362,8 @@ def _try_loss(
             raise option_error(
                 "loss", f"returns {getattr(loss, 'shape', type(loss))}; return one number, as a tensor"
             )
-        findings = {}
-        if candidate is not outputs:
-            findings["logits"] = True
-        if watch.has_seen:
-            findings["crossed"] = True
-        return findings
+        watch.require_no_broadcast("the loss")
+        return {} if candidate is outputs else {"logits": True}
     raise ValueError(
         f"the loss fails on the model's outputs and the target: {type(errors[0]).__name__}: {errors[0]}; "
         "change 'loss' or 'target', or compute the loss yourself in 'fit' or a 'script'"
