@@ -151,7 +151,7 @@ class TextFile:
 
 
 def encoding_of(options: ReadOptions) -> str:
-    """Return the encoding of text files: that of the site's owner, or else the option, or else UTF-8.
+    """Return the site's encoding for text files, or else the option's, or else UTF-8.
 
     Raises:
         ValueError: Python has no such text encoding.
