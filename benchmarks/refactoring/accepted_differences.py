@@ -34,8 +34,41 @@ class Accepted:
     test: str
 
 
+_TIED_ROUNDS = (
+    "tests/federated/test_tied_rounds.py::test_the_result_has_the_lowest_loss_of_the_most_accurate_rounds"
+)
 #: A new release empties this list.
-ACCEPTED: list[Accepted] = []
+ACCEPTED: list[Accepted] = [
+    Accepted(
+        [
+            "architecture/async/torch",
+            "hosting/shared-models",
+            "hosting/stack",
+            "hosting/stack-fedprox",
+            "algorithm/ditto",
+            "rounds/schedule",
+            "rounds/accumulate",
+            "privacy/records",
+            "model/frozen",
+            "model/built",
+            "model/lightning-as-torch",
+            "data/images",
+            "data/augmented-images",
+            "resumed/adam",
+            "stream/slow",
+            "loader-workers/tensors",
+            "loader-workers/augmented",
+            "loader-workers/persistent",
+            "test-loader/classes",
+        ],
+        ["caveats*", "model.safetensors*", "result*"],
+        _TIED_ROUNDS,
+    ),
+    Accepted(["algorithm/fedbn"], ["model.safetensors*", "own-models.npz*", "result*"], _TIED_ROUNDS),
+    Accepted(["privacy/clients", "model/keras"], ["caveats*", "model.npz*", "result*"], _TIED_ROUNDS),
+    Accepted(["model/scikit-learn", "data/table"], ["model.npz*", "result*"], _TIED_ROUNDS),
+    Accepted(["predictions/table", "predictions/images"], ["loaded*", "returned*"], _TIED_ROUNDS),
+]
 
 
 def report_unaccepted(
