@@ -52,6 +52,8 @@ def reading_of_old_run(
     if stored.seed is not None and "parts" not in needed:
         seeded = with_data_decisions({"seed": stored.seed, **reading}, needed)
         needed = {**needed, **compat.decisions_of_refused_division(seeded)}
+        if stored.data is None and "parts" not in needed:  # else `check_samples` has seen to it
+            needed = {**needed, **compat.decisions_of_refused_training(seeded)}
     return with_data_decisions(reading, needed)
 
 
@@ -73,7 +75,6 @@ def _first_guesses(
     """Work out the schema and train/test split that release 5c1518a chose, since it did not store them."""
     from roleml.library.data.compat import decisions_of_first_guesses  # needs NumPy
     from roleml.library.data.data import read_configured
-    from roleml.library.data.divided_data import training_error
 
     is_sweep = stored.seed is None
     seed = stored.seed or 0
@@ -81,7 +82,6 @@ def _first_guesses(
         seed = 0  # scripts always had this seed
     seeded = {**reading, "seed": seed}
     guesses = decisions_of_first_guesses(seeded, passes_before=passes_before, divides=not is_sweep)
-    data = read_configured(seeded)
-    if (is_of_script and stored.seed) or (training_error(data) and not is_sweep):
-        return {"parts": data.parts.to_dict(), **guesses}
+    if is_of_script and stored.seed:
+        return {"parts": read_configured(seeded).parts.to_dict(), **guesses}
     return guesses
