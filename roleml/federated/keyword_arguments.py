@@ -192,10 +192,11 @@ class TrainKeywords(TypedDict, total=False):
     anomaly_quantile: Number | None
     """the quantile of a client's validation scores above which it flags an anomaly; by default 0.99."""
     threshold_without_anomalies: bool | None
-    """measure the threshold without the samples that contain a row which 'anomalies' marks."""
+    """measure the threshold without the samples that contain a row which 'anomalies' marks; on by
+    default."""
     calibrate: Literal["client", "series"] | None
-    """whether each client or each series has its own scales and anomaly threshold; by default each
-    client."""
+    """whether each client or each series has its own scales and anomaly threshold; by default each series,
+    or each client without 'series' or with 'group'."""
     schema: Mapping[str, Any] | None
     """the classes, columns and scaling that all clients use."""
     columns: Sequence[Any] | Array | None
@@ -219,7 +220,7 @@ class TrainKeywords(TypedDict, total=False):
     dates: str | None
     """day-first or month-first, for dates such as 01/02/2024."""
     encoding: str | None
-    """the encoding of text files, such as cp1251."""
+    """the encoding of text files that are not UTF-8, such as cp1252 or utf-16."""
     bad_lines: str | None
     """skip leaves out the torn lines of a text table; by default, they are an error."""
     missing: Sequence[Any] | Array | None
@@ -276,8 +277,8 @@ class TrainKeywords(TypedDict, total=False):
     normalize: bool | None
     """scale inputs to mean 0 and standard deviation 1; default for tables."""
     channel_axis: Integer | None
-    """the axis whose entries 'normalize' scales separately; by default 1, and -1 for arrays such as
-    (samples, steps, sensors)."""
+    """the axis whose entries 'normalize' scales separately; 1 if the channels come first, and -1 for arrays
+    such as (samples, steps, sensors)."""
 
 
 class StatisticsKeywords(TypedDict, total=False):
@@ -332,7 +333,7 @@ class StatisticsKeywords(TypedDict, total=False):
     dates: str | None
     """day-first or month-first, for dates such as 01/02/2024."""
     encoding: str | None
-    """the encoding of text files, such as cp1251."""
+    """the encoding of text files that are not UTF-8, such as cp1252 or utf-16."""
     bad_lines: str | None
     """skip leaves out the torn lines of a text table; by default, they are an error."""
     missing: Sequence[Any] | Array | None

@@ -52,6 +52,8 @@ def reading_of_old_run(
     if stored.seed is not None and "parts" not in needed:
         seeded = with_data_decisions({"seed": stored.seed, **reading}, needed)
         needed = {**needed, **compat.decisions_of_refused_division(seeded)}
+        if stored.data is None and "parts" not in needed:  # else `check_samples` has seen to it
+            needed = {**needed, **compat.decisions_of_refused_training(seeded)}
     return with_data_decisions(reading, needed)
 
 
