@@ -26,7 +26,13 @@ from roleml.experiments.short_form.earlier.recorded_options import are_same_opti
 from roleml.experiments.short_form.earlier.resumed_run import continued_reading
 from roleml.experiments.short_form.earlier.stored_decisions import DECISIONS, StoredDecisions
 from roleml.experiments.short_form.earlier.stored_split import with_split_of_data
-from roleml.library.data.common.options import FOUND_SLOW, IN_STEPS, REBATCHED_PARTS, STORED_DECISIONS
+from roleml.library.data.common.options import (
+    FOUND_SLOW,
+    HIDES_RARE_NAMES,
+    IN_STEPS,
+    REBATCHED_PARTS,
+    STORED_DECISIONS,
+)
 from roleml.runs.compare.differences import differing_settings
 from roleml.runs.folder import IN_RUN, RUN, holds_run
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum
@@ -263,7 +269,7 @@ def _refuse_rounds_beyond_budget(saved: Saved, current: Saved, folder: Path) -> 
 def _without_decisions(config: Any) -> Any:
     """Return a configuration without the stored schema and split of its datasets, for comparing settings."""
     if type(config) is dict:
-        derived = (STORED_DECISIONS, IN_STEPS, REBATCHED_PARTS)
+        derived = (STORED_DECISIONS, IN_STEPS, REBATCHED_PARTS, HIDES_RARE_NAMES)
         return {key: _without_decisions(value) for key, value in config.items() if key not in derived}
     if type(config) is list:
         return list(map(_without_decisions, config))

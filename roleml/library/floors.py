@@ -46,6 +46,12 @@ class Floors:
     min_count: int = 1
     #: the fewest rows of a part, a class, a batch, or a category or flag that a model gets
     least_rows: int = 1
+    #: the fewest samples of a training set, if the run's settings leave only a small share of the table to it
+    least_training_set: int = 1
+    #: the fewest samples in a round of `local_steps`, unless the training set has fewer
+    least_round: int = 1
+    #: the fewest samples with which a batch of `local_steps` fills its share of a round
+    least_step_rows: int = 1
     #: the number of rows that a search for values cannot tell apart
     blur: int = 1
     #: a `path`, with the lists of columns `only`, `never` and `group_only` for the files below it
@@ -89,6 +95,22 @@ class Floors:
             raise ValueError(
                 f"its rule 'min_count' needs {self.least_rows} rows of each class, and in all; "
                 f"choose another 'target'{_MORE_ROWS.get(split, '')}"
+            )
+
+    def require_training_set(self, samples: int) -> None:
+        """Raise ValueError if the run's settings leave too few samples for a round."""
+        if samples < self.least_training_set:
+            raise ValueError(
+                f"its rule 'min_count' needs {self.least_training_set} samples in a round; let at least half "
+                "of the rows train, with a smaller 'test', 'validation' or 'stride', and without 'client'"
+            )
+
+    def require_round(self, samples: int, available: int) -> None:
+        """Raise ValueError if a round's `local_steps` take too few of the `available` training samples."""
+        if 0 < samples < min(self.least_round, available):
+            raise ValueError(
+                f"its rule 'min_count' needs {self.least_round} samples in a round; raise 'local_steps' or "
+                "'batch_size'"
             )
 
     def require_disjoint_windows(self, windows: int) -> None:

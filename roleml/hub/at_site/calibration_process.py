@@ -40,7 +40,7 @@ def calibrate(folder: Path) -> None:
     job = Job.read(folder)
     settings = replace(job.settings, folder=str(folder.parent.parent))
     submission = Submission.unpack((folder / SUBMISSION).read_bytes(), has_weights=False)
-    run = proposal_of(settings, job.assignment, submission)
+    run = replace(proposal_of(settings, job.assignment, submission), only_delivers=True)
     if settings.rules_of_process:
         check_rules(settings, run, submission.digest)
         impose(floors_for(settings, run), folder / "floors.json")

@@ -312,7 +312,9 @@ def _judge(
         submission = Submission.unpack(packed, has_weights=False)
         if (submission.digest, submission.study.fleet.deliver_as) != (offer.digest, offer.name):
             return None, "the run has not asked to deliver this model"
-        return submission, judge_run(settings, incoming.run, submission.without_comparison())
+        return submission, judge_run(
+            settings, incoming.run, submission.without_comparison(), only_delivers=True
+        )
     except Exception as error:  # noqa: BLE001  # no submission may end the thread of a site
         return None, f"RoleML {version_with_commit()} cannot read the run: {error}"
 

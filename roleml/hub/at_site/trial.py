@@ -51,7 +51,7 @@ class WaitingRuns:
         """Store these runs, each with its packed submission by its digest, and delete all others."""
         jobs = {
             digest: Job(
-                Assignment(run.number, run.owner, "trial"),
+                Assignment(run.number, run.owner, "trial", continues_own_model=run.continues_own_model),
                 settings.without_login(),
                 "",
                 settings_file=self._settings_file,

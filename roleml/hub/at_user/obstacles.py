@@ -24,7 +24,8 @@ from roleml.shared.usage import CommandError
 #: the rules that a study can keep while its training breaks them, and the options that they look at
 _RULES = ("min_count", "requires")
 _OPTIONS = (
-    "data updates epsilon delta of clip batch_size architecture algorithm merger rounds per_round".split()
+    *"data updates epsilon delta of clip batch_size architecture algorithm merger rounds per_round".split(),
+    "local_steps",
 )
 _ANY_SCHEMA = {
     "task": "classification",
@@ -68,6 +69,8 @@ def _with_any_model(draft: Draft) -> Submission:
     """Return a submission with a draft's protection and batches, but with a tiny model and schema."""
     options = {key: value for key, value in draft.options.items() if key in _OPTIONS}
     options |= {"model": "mlp", "schema": _ANY_SCHEMA}
+    if draft.options.get("model") != "mlp":  # only the hidden units of `mlp` need larger batches
+        options["model_args"] = {"hidden": []}
     if options.get("of") == "records":  # this needs a model of torch
         options |= {"model": "torch.nn.Linear", "model_args": {"in_features": 1, "out_features": 2}}
     config = {FEDERATED: options, "fleet": draft.fleet_of_first_run}

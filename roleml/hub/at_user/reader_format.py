@@ -10,12 +10,13 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.choices.options import DATA_KEYS
 from roleml.experiments.short_form.earlier.sample_format import SampleFormat, require_only_guesses
 from roleml.hub.at_user.packing import Draft
-from roleml.hub.at_user.schema_study import exact_sum_options, has_noise
+from roleml.hub.at_user.schema_study import exact_sum_options
 from roleml.hub.at_user.short_form import SAMPLE_ADVICE, with_placeholders
 from roleml.hub.common.submission import CLIENTS, Submission
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.library.conductor.helpers import escaped
 from roleml.library.data.common.options import DIVISION
+from roleml.runs.config_reader import has_noise
 from roleml.runs.finding import runs_in
 from roleml.runs.options import OPTIONS
 from roleml.runs.place import AT_HUB

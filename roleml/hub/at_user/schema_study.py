@@ -26,11 +26,6 @@ OWN_SCHEMA = "add 'schema: !include schema.json'; a site makes that file with: r
 Options = Mapping[str, Any]
 
 
-def has_noise(options: Options) -> bool:
-    """Tell whether a section `federated` asks for differential privacy, which an exact study lacks."""
-    return options.get("epsilon") is not None or find_step("noise", steps_in(options)) is not None
-
-
 def secure_sum_threshold(options: Options) -> int:
     """Return the number of sites without which the secure sums of a short form never end, or else 0."""
     step = find_step("secure-sum", steps_in(options))

@@ -9,6 +9,7 @@ from itertools import islice, permutations
 from pathlib import Path
 from typing import Any
 
+from roleml.hub.common.site_use import SMALL_ROUND
 from roleml.hub.common.status_text import ALSO
 from roleml.hub.site_rules.advice import any_noise_advice, secure_sum_advice, site_noise_advice
 from roleml.hub.site_rules.budget import LEDGER, ROUNDING, Ledger, Payer, round_budget_down
@@ -29,6 +30,7 @@ from roleml.hub.site_rules.readers_and_tests import (
 )
 from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.hub.site_rules.trainable_models import has_guarded_hidden_units
 from roleml.library.data.common.options import column_options
 from roleml.library.floors import Floors
 from roleml.runs.config_reader import element_of, is_class, is_named, options_of
@@ -44,6 +46,8 @@ _HIDING = {
     "tree-server": ("trees", "model_args: {{min_count: {}}}"),
 }
 _DEFAULT_MIN_COUNT = 5
+#: Above the default `min_count`, hidden units only learn from batches of this many times as many rows.
+_BATCH_FACTOR = 1.5
 #: the constructors that keep the floors
 _READERS = ("data", "table", "columns", "images")
 _TRAINERS = ("epoch", "record-trainer", "script")
@@ -274,6 +278,15 @@ def _min_count_objections(settings: DeviceSettings, run: Proposal) -> Iterator[s
                 yield f"is {least}, but the run's is {asked}; write '{example.format(least)}'"
     if _has_strong_noise(settings, run):
         return
+    if limits_training(settings, run):
+        yield from _small_round_objections(settings, run)
+        yield from _small_batch_objections(settings, run)
+        if run.has_user_weights and not (run.signed or settings.allow_user_weights):
+            yield (
+                "trains a user's weights only if it trusts her, since designed weights reveal rows; begin "
+                "without them or with a model that this hub has trained, sign the run with a key that the "
+                "site trusts, or ask its owner for 'allow_user_weights: true'"
+            )
     training_sets = [each for each in readings_in(run.own) if each.get("part", "train") == "train"]
     for reading in (*training_sets, *_training_readings(run)):
         size = reading.get("batch_size", DEFAULT_BATCH_SIZE if "part" in reading else least)
@@ -283,6 +296,41 @@ def _min_count_objections(settings: DeviceSettings, run: Proposal) -> Iterator[s
     for reading in readings_in(datasets):
         if reading.get("window") and reading.get("part", "train") != "train":
             yield "lets only the windows of the training set train; write 'part: train' for the 'dataset'"
+
+
+def limits_training(settings: DeviceSettings, run: Proposal) -> bool:
+    """Return True if the rule `min_count` has to keep single rows out of the weights that a run trains."""
+    return settings.least_rows > 1 and not run.only_delivers and can_reveal_rows(settings, run)
+
+
+def _small_round_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Yield an objection for each setting that limits a round to few rows, however large the table is."""
+    needs = f"needs {SMALL_ROUND} rows in a round, since a model reveals fewer"
+    steps = run.fewest_local_steps
+    sizes = [reading.get("batch_size", DEFAULT_BATCH_SIZE) for reading in run.training_readings]
+    # a script's own loader may have any size
+    size = min((each for each in sizes if isinstance(each, int) and each > 0), default=settings.least_rows)
+    if steps is not None and steps * size < SMALL_ROUND:
+        or_larger_batches = f", or 'batch_size: {math.ceil(SMALL_ROUND / steps)}'" if sizes else ""
+        yield f"{needs}; write 'local_steps: {math.ceil(SMALL_ROUND / size)}'{or_larger_batches}"
+    if run.latest_training_rows < SMALL_ROUND:
+        yield f"{needs}; raise 'latest', or lower 'test', 'validation' or 'stride'"
+
+
+def _small_batch_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Yield an objection if too few rows of a batch would activate the hidden units of an `mlp`."""
+    least = settings.least_rows
+    if least <= _DEFAULT_MIN_COUNT:
+        return
+    needed = math.ceil(_BATCH_FACTOR * least)
+    datasets = [element_of(role, "dataset") for role in run.own if has_guarded_hidden_units(role)]
+    for reading in readings_in(datasets):
+        size = reading.get("batch_size", DEFAULT_BATCH_SIZE)
+        if isinstance(size, int) and size < needed:
+            yield (
+                f"lets a hidden unit learn only from {least} rows of a batch, so 'mlp' needs larger batches; "
+                f"write 'batch_size: {needed}' or more"
+            )
 
 
 def _training_readings(run: Proposal) -> Iterator[Mapping[str, Any]]:
@@ -381,11 +429,15 @@ def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
     if run.noise and run.noise.step is not None and (has_strong_noise or required.noise):
         steps.append({"noise": dict(run.noise.step)})
     sums = floors_of_sums(settings, run)
+    round_rows = SMALL_ROUND if limits_training(settings, run) else 1
     return replace(
         sums,
         active=True,
         min_count=settings.least_rows,
         least_rows=1 if has_strong_noise else settings.least_rows,
+        least_training_set=round_rows if run.trains_on_small_share else 1,
+        least_round=round_rows,
+        least_step_rows=math.ceil(round_rows / (run.fewest_local_steps or round_rows)),
         blur=1 if _has_noisy_study(run) else settings.least_rows,  # its noise counts on exact bins
         columns=[{"path": path, **vars(rule)} for path, rule in column_rules(settings)],
         steps=[*steps, *sums.steps],

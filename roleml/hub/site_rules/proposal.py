@@ -30,7 +30,7 @@ from roleml.shared.collections.nested import mapping_at, value_at
 from roleml.shared.units import counted
 
 DEFAULT_BATCH_SIZE = 32
-#: If a smaller share of the rows trains, the owner is told that share.
+#: If a smaller share of the rows trains, the owner is told that share, and `min_count` counts those rows.
 _USUAL_TRAINING_SHARE = 0.5
 #: A smaller share of any table is too few rows for a round.
 _NEGLIGIBLE_SHARE = 1e-12
@@ -89,6 +89,10 @@ class Proposal:
     is_handwritten: bool = False
     #: True if sites may come and go, so that `sites` stays None
     is_open: bool = False
+    #: True if the run begins with weights from its submitter, or with a model that descends from such weights
+    has_user_weights: bool = False
+    #: True if the run has finished, so that the site only stores its model
+    only_delivers: bool = False
 
     @property
     def with_data(self) -> list[Any]:
@@ -207,6 +211,27 @@ class Proposal:
             limits.append(self._samples_in_local_steps() or 0)
         return min(limits, default=math.inf) < SMALL_ROUND
 
+    @property
+    def fewest_local_steps(self) -> int | None:
+        """The smallest number of `local_steps` in any round, or None if the run trains whole epochs."""
+        return min((each for each in self._local_steps if isinstance(each, int) and each > 0), default=None)
+
+    @property
+    def latest_training_rows(self) -> float:
+        """The number of rows of a series that `latest` lets train, or infinity without that option."""
+        return min(map(_rows_per_series, self.training_readings), default=math.inf)
+
+    @property
+    def trains_on_small_share(self) -> bool:
+        """True if the settings leave less than half of the site's table for training."""
+        return any(_training_share(reading) < _USUAL_TRAINING_SHARE for reading in self.training_readings)
+
+    @cached_property
+    def training_readings(self) -> list[Mapping[str, Any]]:
+        """The options of the data on which the site's roles train, including those of its script."""
+        scripts = [element_of(role, "model") for role in self.own if is_class(role, "script")]
+        return [*self._datasets, *readings_in(scripts)]
+
     def _rows_needed(self) -> int:
         """Return the size of the smallest table of which `SMALL_ROUND` rows train."""
         rows = SMALL_ROUND / max(self._smallest_share(), _NEGLIGIBLE_SHARE)
@@ -214,11 +239,7 @@ class Proposal:
 
     def _smallest_share(self) -> float:
         """Return the smallest share of its table on which any role of this site trains."""
-        shares = [
-            _share_of_split(reading) * _share_in_windows(reading) * _share_of_client(reading)
-            for reading in self._datasets
-        ]
-        return min(shares, default=1)
+        return min(map(_training_share, self._datasets), default=1)
 
     def _configured_rounds(self) -> int | None:
         """Return the largest option `rounds` of the run's roles, or None if they have none."""
@@ -267,6 +288,11 @@ def _rows_per_series(reading: Mapping[str, Any]) -> float:
         return latest
     share = 1 if reading.get("group") else _share_of_split(reading)  # `group` holds out whole series
     return share * _share_in_windows(reading) * latest
+
+
+def _training_share(reading: Mapping[str, Any]) -> float:
+    """Return the share of a table's rows on which a role with these options of data trains."""
+    return _share_of_split(reading) * _share_in_windows(reading) * _share_of_client(reading)
 
 
 def _share_of_split(reading: Mapping[str, Any]) -> float:

@@ -155,6 +155,11 @@ class Rules:
     allow_identifiers: Annotated[
         list[str], Field(_NAMES, "the columns that runs may use although they look like identifiers")
     ] = field(default_factory=list)
+    allow_user_weights: Annotated[
+        bool,
+        "under 'min_count', also train weights that an untrusted user brings, as with 'start_from'. Designed "
+        "weights can reveal whole rows",
+    ] = False
     report_data_problems: Annotated[
         bool,
         "tell the hub if the latest rows have mostly no valid reading of a column, or if a new model has "

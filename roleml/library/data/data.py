@@ -24,6 +24,7 @@ from roleml.library.data.common.decisions import (
 )
 from roleml.library.data.common.options import (
     FOUND_SLOW,
+    HIDES_RARE_NAMES,
     IF_SLOW,
     IN_STEPS,
     REBATCHED_PARTS,
@@ -36,6 +37,7 @@ from roleml.library.data.common.options import (
 from roleml.library.data.common.source import Source
 from roleml.library.data.divided_data import Data, read_streams, with_unread_streams
 from roleml.library.data.in_python.streams import SLOW_STREAM, UnreadStreamsError, divides_anew
+from roleml.library.data.rare_names import divide_without_rare_names
 from roleml.library.data.reader_choice import divides_by_labels, open_source
 from roleml.library.data.series.options import check_series_options
 from roleml.library.data.series_data import divide
@@ -176,6 +178,7 @@ def _read_in_one_way(
     stream_rule = arguments.pop(IN_STEPS, False)
     in_steps = bool(stream_rule) and stream_rule != IF_SLOW
     rebatched_parts = arguments.pop(REBATCHED_PARTS, ())
+    hides_rare_names = arguments.pop(HIDES_RARE_NAMES, False)
     if isinstance(source, Data):
         read_streams(source, in_steps=stream_rule)
     if isinstance(source, Data) and stored_decisions == decisions_as_text({RESTARTS_EACH_PASS: True}):
@@ -227,9 +230,10 @@ def _read_in_one_way(
         samples = _source_cache.get(sources, [*read_key, old_ways], load, anew=anew, known_as=known_as)
         division_key = {key: value for key, value in vars(options).items() if key not in _BATCH_OPTIONS}
         parts = decisions.get("parts")
-        data = _data_cache.get(
-            samples, [division_key, stored_decisions], lambda: divide(name, samples, options, parts)
+        make_data = partial(
+            divide_without_rare_names if hides_rare_names else divide, name, samples, options, parts
         )
+        data = _data_cache.get(samples, [division_key, stored_decisions, hides_rare_names], make_data)
         if samples.may_change:  # such data may have to be read again
             data._given = source
     data = copy.copy(data)

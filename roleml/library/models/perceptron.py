@@ -21,6 +21,8 @@ Array = npt.NDArray[Any]
 
 EPSILON = np.finfo(np.float32).eps
 _ALMOST_ONE = 1 - EPSILON
+#: A row whose gradient is below this share of another row's does not hide that row.
+_NEGLIGIBLE_SHARE = 0.01
 
 
 @dataclass
@@ -114,13 +116,26 @@ class Gradients:
 
 
 def backpropagate(
-    network: Perceptron, inputs: list[Array], delta: Array, linear_layer: int | None = None
+    network: Perceptron,
+    inputs: list[Array],
+    delta: Array,
+    linear_layer: int | None = None,
+    least_rows: int = 1,
 ) -> Gradients:
     """Return a perceptron's mean gradients for a batch: those of all weights, then of all biases.
 
     `inputs` has each layer's inputs. `delta` is the loss's gradient with respect to the last layer's outputs.
+
+    A unit that learns from one row has that row in its weights. So with `least_rows`, a hidden unit that
+    fewer rows activate learns nothing, and neither does one that `_has_few_rows`. This changes `inputs` and
+    `delta` in place.
     """
     weights = network.coefs_
+    if least_rows > 1:
+        for outputs in inputs[1:]:
+            outputs[:, np.count_nonzero(outputs, axis=0) < least_rows] = 0
+        if delta.shape[1] > 1:  # the output of a class that no row has is like a hidden unit
+            delta[:, (delta >= 0).all(axis=0) & _has_few_rows(delta, least_rows)] = 0
     gradients = Gradients([*weights, *network.intercepts_], delta.dtype)
     for layer in reversed(range(len(weights))):
         gradient = np.matmul(inputs[layer].T, delta, gradients.by_param[layer])
@@ -133,8 +148,21 @@ def backpropagate(
             if layer != linear_layer:
                 bits = delta.view(f"i{delta.itemsize}")  # as integers, even infinities become 0
                 bits *= inputs[layer] != 0
+            if least_rows > 1:
+                delta[:, _has_few_rows(delta, least_rows)] = 0
     gradients.flat /= len(delta)
     return gradients
+
+
+def _has_few_rows(delta: Array, least_rows: int) -> Array:
+    """Mark the units whose gradient comes from fewer than `least_rows` rows, or almost wholly from one.
+
+    Many rows may activate such a unit: a narrow layer behind it or a saturated output stops their gradients.
+    """
+    sizes = np.abs(delta)
+    notable_rows = np.count_nonzero(sizes > _NEGLIGIBLE_SHARE * sizes.max(axis=0), axis=0)
+    is_finite_unit = np.isfinite(sizes).all(axis=0)  # a divergence must still reach the weights, and fail
+    return np.asarray(is_finite_unit & ((np.count_nonzero(sizes, axis=0) < least_rows) | (notable_rows < 2)))
 
 
 def descend(

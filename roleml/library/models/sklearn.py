@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.floors import floors
 from roleml.library.models.data_errors import label_message, width_message
 from roleml.library.models.observed import Observe, ObservedBatch
 from roleml.library.models.perceptron import (
@@ -254,7 +255,8 @@ class MLPClassifierModel:
         penalty = 0.0
         if network.alpha:
             penalty = network.alpha / 2 * sum(np.vdot(weight, weight) for weight in network.coefs_)
-        gradients = backpropagate(network, inputs, delta.astype(z.dtype, copy=False), self.__linear_layer)
+        delta = delta.astype(z.dtype, copy=False)
+        gradients = backpropagate(network, inputs, delta, self.__linear_layer, floors().least_rows)
         if self.__task == "regression":
             gradients.limit_norm(_LARGEST_GRADIENT)
         return float(loss + penalty), gradients

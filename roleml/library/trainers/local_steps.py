@@ -11,6 +11,7 @@ import numpy as np
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.data.generic.views import DatasetBatchView
+from roleml.library.floors import floors
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.shared.errors import option_error
 from roleml.shared.running_passes import count_batch
@@ -65,6 +66,7 @@ class DataPosition:
             batches.append(self._indices[:size].tolist())
             self._indices = self._indices[size:]
             self._batch_sizes = self._batch_sizes[1:]
+        floors().require_round(sum(map(len, batches)), len(data))
         return ChosenBatches(data, batches)
 
     def _draw_pass(self, data: DatasetBatchView) -> None:

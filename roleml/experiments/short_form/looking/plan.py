@@ -26,6 +26,7 @@ from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.common.options import (
     DIVISION,
     FOUND_SLOW,
+    HIDES_RARE_NAMES,
     IF_SLOW,
     IN_STEPS,
     LOG_OPTIONS,
@@ -37,6 +38,7 @@ from roleml.library.data.common.options import (
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import Data, read, read_streams
 from roleml.library.data.pieces import may_have_streams
+from roleml.library.data.rare_names import schema_without_rare_names
 from roleml.library.data.series.options import SERIES_OPTIONS, check_schema, check_series_options
 from roleml.library.data.series_data import SeriesData
 from roleml.library.frameworks.specimens import Specimens
@@ -44,6 +46,7 @@ from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.files import model_file
 from roleml.library.prediction.saved import stored_column_scales
 from roleml.names import SHORT_NAMES
+from roleml.runs.config_reader import has_noise
 from roleml.runs.run import Run
 from roleml.shared.errors import option_error
 from roleml.shared.named import with_objects
@@ -206,6 +209,8 @@ class Plan(PlanOptions):
             read_streams(source, in_steps=self._stream_rule(), loads_as_released=as_released)
             if not source.clients:
                 raise option_error("data", "are not divided; pass 'clients' or 'by' to 'read'")
+            if self._hides_rare_names and not source.options.schema:
+                _require_no_rare_names(source)
             if REBATCHED_PARTS in self.assumed:
                 options[REBATCHED_PARTS] = self.assumed[REBATCHED_PARTS]
             return {**options, "seed": source.options.seed}
@@ -221,7 +226,15 @@ class Plan(PlanOptions):
             options["clients"] = 1 if self.options.test_only else CLIENTS
         if "size" in options.keys() - self.given.keys() and self._read(options).source.noun != "images":
             del options["size"]
+        if self._hides_rare_names:
+            options[HIDES_RARE_NAMES] = True
         return options
+
+    @property
+    def _hides_rare_names(self) -> bool:
+        """True for a training with noise whose schema comes from its data. An old run keeps its columns."""
+        is_guessed = not (self.uses_columns or self.options.schema or self.stored.is_old)
+        return is_guessed and has_noise(self.given)
 
     def _inherited_log_options(self) -> dict[str, Any]:
         """Return the `LOG_OPTIONS` of the model in `start_from`. Sites get them with their `SampleFormat`."""
@@ -417,6 +430,16 @@ class Plan(PlanOptions):
 
     def dataset(self, part: str, *, of_clients: bool) -> dict[str, Any]:
         return self.facts.dataset(part, of_clients=of_clients)
+
+
+def _require_no_rare_names(data: Data) -> None:
+    """Raise ValueError if a result of `read`, whose schema a run cannot change, names a rare category."""
+    if schema_without_rare_names(data) != data.schema:
+        raise option_error(
+            "data",
+            "have a rare category, whose name would be stored without noise; pass the table itself, or list "
+            "all categories in 'types' of 'read'",
+        )
 
 
 def _reading_at_sites(options: Mapping[str, Any], schema: Mapping[str, Any]) -> dict[str, Any]:

@@ -217,6 +217,8 @@ class Batches(DatasetBatchView):
         elif floors().trains_on(part) and len(share) >= floors().least_rows:  # `Data.sample` may have fewer
             self.joins_single = True
             self.__min_batch_size = floors().least_rows
+        if self.__min_batch_size > 1:  # with `local_steps`, a short last batch could be a whole round
+            self.__min_batch_size = max(self.__min_batch_size, min(floors().least_step_rows, len(share)))
         self.__workers = share.requested_workers()
         #: the number of worker processes that the user has requested
         self.workers = self.__workers.count
@@ -417,7 +419,7 @@ class FirstBatch:
 def _join_small_batches(batches: Iterable[list[int]], minimum: int) -> list[list[int]]:
     """Join neighbouring batches until each has `minimum` different samples. A sampler may repeat samples.
 
-    Raise ValueError if all batches together have fewer.
+    If all batches together have fewer, they are one batch. Raise ValueError if `min_count` forbids that one.
     """
     joined: list[list[int]] = []
     pending: list[int] = []
@@ -430,6 +432,7 @@ def _join_small_batches(batches: Iterable[list[int]], minimum: int) -> list[list
         joined[-1] += pending
     elif pending:
         floors().require_rows(len(set(pending)))
+        joined.append(pending)
     return joined
 
 

@@ -45,6 +45,8 @@ FOUND_SLOW = "slow"
 SOUGHT_END = "sought_end"
 #: the argument of `read` with the parts in which the run's batch size replaces a loader's size of one
 REBATCHED_PARTS = "rebatched_parts"
+#: the argument of `read` with which a run with noise leaves rare categories out of its schema
+HIDES_RARE_NAMES = "hides_rare_names"
 NEW_DATA = (*OF_FILES, "transforms")
 """The options of data that may be different for new samples."""
 

@@ -69,6 +69,8 @@ def apply_min_count(indices: Array, part: str, labels: Array | None, counted: Se
         indices = kept
     if part == "all" or site.trains_on(part):
         site.require_rows(len(indices), part)
+        if site.trains_on(part):
+            site.require_training_set(len(indices))
     elif 0 < len(indices) < site.least_rows:
         warn_once(logger, f"its rule 'min_count' leaves out the split {part!r}, which has too few rows")
         return indices[:0]
