@@ -30,7 +30,7 @@ from roleml.hub.site_rules.readers_and_tests import (
 )
 from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings
-from roleml.hub.site_rules.trainable_models import has_guarded_hidden_units
+from roleml.hub.site_rules.trainable_models import smallest_batch_to_learn
 from roleml.library.data.common.options import column_options
 from roleml.library.floors import Floors
 from roleml.runs.config_reader import element_of, is_class, is_named, options_of
@@ -46,8 +46,6 @@ _HIDING = {
     "tree-server": ("trees", "model_args: {{min_count: {}}}"),
 }
 _DEFAULT_MIN_COUNT = 5
-#: Above the default `min_count`, hidden units only learn from batches of this many times as many rows.
-_BATCH_FACTOR = 1.5
 #: the constructors that keep the floors
 _READERS = ("data", "table", "columns", "images")
 _TRAINERS = ("epoch", "record-trainer", "script")
@@ -320,17 +318,15 @@ def _small_round_objections(settings: DeviceSettings, run: Proposal) -> Iterator
 def _small_batch_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
     """Yield an objection if too few rows of a batch would activate the hidden units of an `mlp`."""
     least = settings.least_rows
-    if least <= _DEFAULT_MIN_COUNT:
-        return
-    needed = math.ceil(_BATCH_FACTOR * least)
-    datasets = [element_of(role, "dataset") for role in run.own if has_guarded_hidden_units(role)]
-    for reading in readings_in(datasets):
-        size = reading.get("batch_size", DEFAULT_BATCH_SIZE)
-        if isinstance(size, int) and size < needed:
-            yield (
-                f"lets a hidden unit learn only from {least} rows of a batch, so 'mlp' needs larger batches; "
-                f"write 'batch_size: {needed}' or more"
-            )
+    for role in run.own:
+        needed = smallest_batch_to_learn(role, least)
+        for reading in readings_in(element_of(role, "dataset")):
+            size = reading.get("batch_size", DEFAULT_BATCH_SIZE)
+            if needed > 1 and isinstance(size, int) and size < needed:
+                yield (
+                    f"lets a hidden unit learn only from {least} rows of a batch, so this 'mlp' needs larger "
+                    f"batches; write 'batch_size: {needed}' or more"
+                )
 
 
 def _training_readings(run: Proposal) -> Iterator[Mapping[str, Any]]:

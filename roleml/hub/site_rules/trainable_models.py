@@ -1,53 +1,65 @@
 """The models that a site with `min_count` trains for a user whose code it does not trust.
 
-A hidden unit that learns from one row has that row in its weights. The model `mlp` prevents that. Other
-models with hidden units do not, so they need the owner's `allow`.
+A unit that learns from one row has that row in its weights. The model `mlp` prevents that. Other models
+whose units can do so need the owner's `allow`.
 """
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator
 from typing import Any
 
+from roleml.hub.site_rules.rules import MIN_COUNT_WITH_KEYS
 from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.config_reader import element_of
 from roleml.runs.settings import settings as values_in
-from roleml.shared.collections.nested import value_at
+from roleml.shared.collections.nested import mapping_at
 
-# A module may have imported a class, so only the last part of a name tells which class it is.
-_WITH_HIDDEN_UNITS = re.compile(r"\w*(MLP|LeNet5|VGG|Multilayer|RBM)\w*")
-#: the classes of torch without hidden units: single layers, and losses
-_SINGLE_LAYERS = re.compile(r"(Lazy)?(Linear|Conv\dd)|Identity|\w+Loss")
-#: the linear models that make a step for each row, whatever the size of a batch
-_STEPPING_BY_ROW = re.compile(r"(Base)?(SGD|PassiveAggressive)[A-Z]\w+|Perceptron")
-#: Their other arguments, such as a large `alpha`, can make them forget all rows but the last.
-_HARMLESS_ARGUMENTS = frozenset({"loss", "random_state"})
+#: The classes with hidden units, and the linear models that make a step for each single row. A module may
+#: have imported a class, so only the last part of a name tells which one it is.
+_UNGUARDED = re.compile(r"\w*(MLP|LeNet5|VGG|Perceptron|RBM|PassiveAggressive|SGD[A-Z])\w*")
+_SINGLE_LAYER = re.compile(r"(Lazy)?(Linear|Conv\dd)")
+#: With more outputs, that of a class which the site lacks can learn from the one row that it fits best.
+_MOST_OUTPUTS = 2
+#: With batches of hardly more rows than a unit needs, most units would never learn.
+_BATCH_FACTOR = 1.5
 
 
 def unguarded_models(role: Any) -> Iterator[str]:
     """Yield the written names of the classes in a role's model that can learn from a single row."""
-    arguments = element_of(role, "model", "constructor_args", "arguments") or ()
+    arguments = mapping_at(element_of(role, "model"), "constructor_args", "arguments")
+    outputs = arguments.get("out_features", arguments.get("out_channels"))
+    has_few_outputs = isinstance(outputs, int) and outputs <= _MOST_OUTPUTS
     for written in _names_in_model(role):
         name = SHORT_NAMES.get(written, written)
         package = name.partition(".")[0]
         cls = name.rpartition(".")[2]
         if _is_mlp(name) or package not in ("roleml", "sklearn", "torch") or package == name:
             continue
-        if name.startswith("torch.nn."):
-            is_unguarded = not _SINGLE_LAYERS.fullmatch(cls)
-        elif _STEPPING_BY_ROW.fullmatch(cls):
-            is_unguarded = not _HARMLESS_ARGUMENTS.issuperset(arguments)
+        if _SINGLE_LAYER.fullmatch(cls):
+            is_unguarded = not has_few_outputs
+        elif name.startswith("torch.nn."):
+            is_unguarded = not cls.endswith("Loss")
         else:
-            is_unguarded = bool(_WITH_HIDDEN_UNITS.fullmatch(cls))
+            is_unguarded = bool(_UNGUARDED.fullmatch(cls))
         if is_unguarded:
             yield written
 
 
-def has_guarded_hidden_units(role: Any) -> bool:
-    """Return True if a role's model is an `mlp` with a hidden layer."""
-    hidden = value_at(element_of(role, "model", "constructor_args"), "hidden")
-    return hidden != [] and any(map(_is_mlp, _names_in_model(role)))
+def smallest_batch_to_learn(role: Any, least_rows: int) -> int:
+    """Return the batch size from which a role's `mlp` learns although its hidden units need `least_rows`.
+
+    The result is 1 for other models. `benchmarks/hub/hidden_units.py` measures these limits.
+    """
+    hidden = element_of(role, "model", "constructor_args", "hidden")
+    layers = len(hidden) if isinstance(hidden, list) else 1
+    if not layers or not any(map(_is_mlp, _names_in_model(role))):
+        return 1
+    if layers == 1 and least_rows <= MIN_COUNT_WITH_KEYS:
+        return 1
+    return math.ceil(_BATCH_FACTOR * max(least_rows, MIN_COUNT_WITH_KEYS))
 
 
 def _names_in_model(role: Any) -> list[str]:

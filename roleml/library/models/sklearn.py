@@ -53,7 +53,8 @@ class MLPClassifierModel:
     for each. The loss is then the mean squared error, or the mean binary cross entropy.
 
     Models with the same arguments start with the same weights. If they get the same batches, they stay the
-    same.
+    same. At a site with the rule `min_count`, a hidden unit learns nothing from a batch in which fewer rows
+    activate it.
     """
 
     test_metrics: ClassVar[tuple[str, ...]] = ("accuracy", "loss")

@@ -10,11 +10,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from roleml.hub.at_user.schema_study import has_noise, schema_from_study, study_options
+from roleml.hub.at_user.schema_study import schema_from_study, study_options
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.data import read
 from roleml.library.statistics.roles import StatisticsServer
+from roleml.runs.config_reader import has_noise
 from roleml.shared.usage import CommandError
 from tests.library.analytics.clinics import Clinics, patients, together, with_classes
 
