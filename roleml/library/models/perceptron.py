@@ -21,8 +21,8 @@ Array = npt.NDArray[Any]
 
 EPSILON = np.finfo(np.float32).eps
 _ALMOST_ONE = 1 - EPSILON
-#: A row whose gradient is below this share of another row's does not hide that row.
-_NEGLIGIBLE_SHARE = 0.01
+#: If one row has a larger share of a unit's gradient, the other rows do not hide it.
+_DOMINANT_SHARE = 0.95
 
 
 @dataclass
@@ -160,9 +160,9 @@ def _has_few_rows(delta: Array, least_rows: int) -> Array:
     Many rows may activate such a unit: a narrow layer behind it or a saturated output stops their gradients.
     """
     sizes = np.abs(delta)
-    notable_rows = np.count_nonzero(sizes > _NEGLIGIBLE_SHARE * sizes.max(axis=0), axis=0)
-    is_finite_unit = np.isfinite(sizes).all(axis=0)  # a divergence must still reach the weights, and fail
-    return np.asarray(is_finite_unit & ((np.count_nonzero(sizes, axis=0) < least_rows) | (notable_rows < 2)))
+    # an infinite gradient is never dominant, so a divergence still reaches the weights, and fails
+    has_dominant_row = sizes.max(axis=0) > _DOMINANT_SHARE * sizes.sum(axis=0)
+    return np.asarray(has_dominant_row | (np.count_nonzero(sizes, axis=0) < least_rows))
 
 
 def descend(

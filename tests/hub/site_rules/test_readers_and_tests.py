@@ -228,7 +228,7 @@ def test_a_sample_suffices_if_only_the_sites_have_the_data_for_testing(sites: Si
         ({"trusts": {}, "allow": ["readers.readmissions"]}, ""),
         ({"trusts": {}}, "the reader readers.readmissions is not allowed here"),
         ({"columns": {"never": ["patient"]}}, "would see the whole file"),
-        ({"min_count": 30}, "its rule 'min_count' needs 30 rows"),
+        ({"min_count": 21}, "its rule 'min_count' needs 21 rows"),
     ],
 )
 def test_the_rules_hold_for_a_reader(sites: Sites, rules: Any, told: str) -> None:
@@ -277,6 +277,7 @@ def test_the_advice_about_min_count_gives_the_weights_of_the_simulation(sites: S
         "updates": "secure-sum",
         "rounds": 1,
         "batch_size": 7,
+        "model_args": {"hidden": []},
         "test": 0,
         "validation": 0,
     }
@@ -285,6 +286,7 @@ def test_the_advice_about_min_count_gives_the_weights_of_the_simulation(sites: S
     Preparation(draft_of(**options), ShownNotes(lambda *lines: said.extend(lines))).note_min_count(client)
     assert "'min_count' of north" in said[0]
     assert "replaces a site's rare yes/no values" in said[2]
+    assert "a hidden unit learns nothing" in said[-2]
     assert "drop_last=True" in said[-1]
     with pytest.MonkeyPatch.context() as patch:
         patch.delenv("ROLEML_KEYS")
