@@ -18,12 +18,12 @@ from roleml.hub.common.untrusted_files import open_regular_file
 from roleml.shared.paths import is_file
 from roleml.shared.replacing import replace_text
 
-#: the file in the hub's folder with the checksums of the own models whose runs are deleted
+#: the file in the hub's folder with the checksums of its models whose runs are deleted
 DELETED_MODELS = "deleted-models.json"
 
 
 def has_user_weights(hub: HubState, submission: Submission) -> bool:
-    """Return True if a run begins with weights that are not an own model. Call it without the hub's lock."""
+    """Return True if a run begins with weights that the hub has not trained. Do not hold its lock."""
     if has_written_weights(submission.study):
         return True
     unknown = sent_weight_checksums(submission.study)

@@ -228,7 +228,7 @@ class Proposal:
 
     @cached_property
     def training_readings(self) -> list[Mapping[str, Any]]:
-        """The options of the data on which the site's roles train, including those of its script."""
+        """The options of the data on which the site's roles or its script train."""
         scripts = [element_of(role, "model") for role in self.own if is_class(role, "script")]
         return [*self._datasets, *readings_in(scripts)]
 

@@ -21,7 +21,7 @@ from roleml.shared.collections.nested import mapping_at
 #: have imported a class, so only the last part of a name tells which one it is.
 _UNGUARDED = re.compile(r"\w*(MLP|LeNet5|VGG|Perceptron|RBM|PassiveAggressive|SGD[A-Z])\w*")
 _SINGLE_LAYER = re.compile(r"(Lazy)?(Linear|Conv\dd)")
-#: With more outputs, that of a class which the site lacks can learn from the one row that it fits best.
+#: With more outputs, one whose class the site lacks can learn from the single row that it fits best.
 _MOST_OUTPUTS = 2
 #: With batches of hardly more rows than a unit needs, most units would never learn.
 _BATCH_FACTOR = 1.5
