@@ -228,11 +228,12 @@ def test_a_sample_suffices_if_only_the_sites_have_the_data_for_testing(sites: Si
         ({"trusts": {}, "allow": ["readers.readmissions"]}, ""),
         ({"trusts": {}}, "the reader readers.readmissions is not allowed here"),
         ({"columns": {"never": ["patient"]}}, "would see the whole file"),
-        ({"min_count": 21}, "its rule 'min_count' needs 21 rows"),
+        ({"min_count": 30}, "its rule 'min_count' needs 30 rows"),
     ],
 )
 def test_the_rules_hold_for_a_reader(sites: Sites, rules: Any, told: str) -> None:
-    draft = draft_of(reader=importlib.import_module("readers").readmissions, updates="secure-sum", rounds=1)
+    reader = importlib.import_module("readers").readmissions
+    draft = draft_of(reader=reader, updates="secure-sum", rounds=1, batch_size=45)
     seen = sites.run(replace(draft, sample="north.csv").submission(), trusting(**rules))
     said = " ".join([*seen.reasons, seen.error]).strip()
     assert told in said if told else not said
