@@ -155,7 +155,7 @@ def test_min_count_replaces_rare_values_before_the_season_is_chosen(impose: Any)
     assert seasonal_scores([seasonal_terms(data, "test", 0)])["mae.seasonal"] == 0
 
 
-@pytest.mark.parametrize("min_count", [1, 12])
+@pytest.mark.parametrize("min_count", [1, 15])
 def test_flags_are_counted_in_the_secure_sum(sites_with: Any, min_count: int) -> None:
     night = sites_with(PUMPS, is_secure=True).run(DETECTION, {"min_count": min_count})
     by_site = [flags_by_mark(night, table) for table in PUMPS.values()]
