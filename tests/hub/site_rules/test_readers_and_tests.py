@@ -232,7 +232,8 @@ def test_a_sample_suffices_if_only_the_sites_have_the_data_for_testing(sites: Si
     ],
 )
 def test_the_rules_hold_for_a_reader(sites: Sites, rules: Any, told: str) -> None:
-    draft = draft_of(reader=importlib.import_module("readers").readmissions, updates="secure-sum", rounds=1)
+    reader = importlib.import_module("readers").readmissions
+    draft = draft_of(reader=reader, updates="secure-sum", rounds=1, batch_size=45)
     seen = sites.run(replace(draft, sample="north.csv").submission(), trusting(**rules))
     said = " ".join([*seen.reasons, seen.error]).strip()
     assert told in said if told else not said
@@ -277,6 +278,7 @@ def test_the_advice_about_min_count_gives_the_weights_of_the_simulation(sites: S
         "updates": "secure-sum",
         "rounds": 1,
         "batch_size": 7,
+        "model_args": {"hidden": []},
         "test": 0,
         "validation": 0,
     }
@@ -285,6 +287,7 @@ def test_the_advice_about_min_count_gives_the_weights_of_the_simulation(sites: S
     Preparation(draft_of(**options), ShownNotes(lambda *lines: said.extend(lines))).note_min_count(client)
     assert "'min_count' of north" in said[0]
     assert "replaces a site's rare yes/no values" in said[2]
+    assert "a hidden unit learns nothing" in said[-2]
     assert "drop_last=True" in said[-1]
     with pytest.MonkeyPatch.context() as patch:
         patch.delenv("ROLEML_KEYS")
