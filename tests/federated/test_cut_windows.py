@@ -131,7 +131,7 @@ def test_the_channel_axis_lets_a_model_learn_from_a_sensor_with_a_small_scale() 
 def test_a_submission_needs_the_channel_axis_too() -> None:
     np.savez("w.npz", x=SENSORS, y=Y)
     with pytest.raises(ConfigError, match="'channel_axis: -1'"):
-        needs(normalize=True)
+        submission_of(normalize=True)
 
 
 def test_a_run_that_began_without_a_channel_axis_resumes(monkeypatch: Any) -> None:
