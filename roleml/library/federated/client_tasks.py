@@ -42,7 +42,7 @@ class ClientTasks:
             zip(new, self._role.base.parameters(self._role.name, new, "train2", self.timeout_s), strict=True)
         )
         self._with_train2.update(client for client in new if not isinstance(answers[client], Exception))
-        # Another implementation may not know the question. Its error is that of a role without the task.
+        # a role without the task raises this, and so does another implementation that lacks the question
         refused = [client for client in new if isinstance(answers[client], ChannelNotFoundError)]
         names = {client.actor_name for client in refused}
         if names:
