@@ -68,6 +68,21 @@ ACCEPTED: list[Accepted] = [
     Accepted(["privacy/clients", "model/keras"], ["caveats*", "model.npz*", "result*"], _TIED_ROUNDS),
     Accepted(["model/scikit-learn", "data/table"], ["model.npz*", "result*"], _TIED_ROUNDS),
     Accepted(["predictions/table", "predictions/images"], ["loaded*", "returned*"], _TIED_ROUNDS),
+    Accepted(
+        ["algorithm/fedbn", "algorithm/ditto"],
+        ["roles", "roles/*/stored_personal_models/class"],
+        "tests/released/test_stored_names.py::test_a_stored_name_can_be_imported_and_compares_equal_to_the_current_one",
+    ),
+    Accepted(
+        ["privacy/clients", "privacy/records", "privacy/records-in-steps", "stream/noise-for-records"],
+        ["roles", "roles/*/hides_rare_names"],
+        "tests/federated/test_rare_names.py::test_a_run_with_noise_names_only_frequent_categories",
+    ),
+    Accepted(
+        ["submission/logistic"],
+        ["roles", "roles/server/coordinator/options/metric"],
+        "tests/hub/test_linear_models.py::test_sites_with_the_rules_of_an_invitation_reach_the_fit_on_all_rows",
+    ),
 ]
 
 

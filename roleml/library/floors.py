@@ -50,7 +50,7 @@ class Floors:
     least_rows: int = 1
     #: the fewest samples of a training set, if the run's settings leave only a small share of the table to it
     least_training_set: int = 1
-    #: the fewest samples in a round of `local_steps`, unless the training set has fewer
+    #: the fewest samples in a round, unless the table itself is too small
     least_round: int = 1
     #: the fewest samples with which a batch of `local_steps` fills its share of a round
     least_step_rows: int = 1
@@ -105,6 +105,14 @@ class Floors:
             raise ValueError(
                 f"its rule 'min_count' needs {self.least_training_set} samples in a round; let at least half "
                 "of the rows train, with a smaller 'test', 'validation' or 'stride', and without 'client'"
+            )
+
+    def require_labelled_rows(self, samples: int) -> None:
+        """Raise ValueError if too few samples train, given that most rows of the table have no target."""
+        if samples < self.least_round:
+            raise ValueError(
+                f"its rule 'min_count' needs {self.least_round} samples in a round, and most rows have no "
+                "usable target; check 'valid', 'missing' and 'classes'"
             )
 
     def require_round(self, samples: int, available: int) -> None:

@@ -10,7 +10,6 @@ from functools import lru_cache
 from importlib.util import resolve_name
 
 _MAIN_GUARDS = ("__name__ == '__main__'", "'__main__' == __name__")
-_TYPING_GUARDS = ("TYPE_CHECKING", "typing.TYPE_CHECKING")
 _IMPORT_CALLS = ("import_module", "__import__")
 
 
@@ -97,18 +96,21 @@ def text_of(node: ast.AST) -> str:
 
 
 def _running_children(node: ast.AST, *, is_script: bool) -> Iterator[ast.AST]:
-    if isinstance(node, ast.If) and _may_be_guard(node.test):
-        test = ast.unparse(node.test)
-        if test in _TYPING_GUARDS or (test in _MAIN_GUARDS and not is_script):
-            return iter(node.orelse)
+    if isinstance(node, ast.If) and _is_never_true(node.test, is_script=is_script):
+        return iter(node.orelse)
     return ast.iter_child_nodes(node)
 
 
-def _may_be_guard(test: ast.expr) -> bool:
-    """Return False for most conditions, so that they need not be turned into text."""
-    if isinstance(test, ast.Compare):
-        return "__main__" in (text_of(test.left), text_of(test.comparators[0]))
-    return isinstance(test, ast.Name | ast.Attribute)
+def _is_never_true(test: ast.expr, *, is_script: bool) -> bool:
+    """Return True for a condition that needs a type checker, or needs a module to be the main program."""
+    match test:
+        case ast.Name(id="TYPE_CHECKING") | ast.Attribute(attr="TYPE_CHECKING"):
+            return True
+        case ast.BoolOp(op=ast.And(), values=conditions):
+            return any(_is_never_true(each, is_script=is_script) for each in conditions)
+        case ast.Compare(left=left, ops=[ast.Eq()], comparators=[right]) if not is_script:
+            return "__main__" in (text_of(left), text_of(right)) and ast.unparse(test) in _MAIN_GUARDS
+    return False
 
 
 def _imported_by_call(call: ast.Call, package: str) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 import sys
 import sysconfig
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from types import ModuleType
 _PYTHON = os.path.dirname(os.__file__) + os.sep
 #: The folders of RoleML and of Python's standard library.
 _LIBRARIES = (Path(__file__).parents[1], Path(sysconfig.get_path("stdlib")))
+_PACKAGE_FOLDER = re.compile(r"[/\\](site|dist)-packages([/\\]|$)")
 
 
 def folder_of(module: object) -> str | None:
@@ -71,7 +73,7 @@ def is_reserved(top: str) -> bool:
 
 def is_installed(path: str) -> bool:
     """Return True for a file or folder of Python or of an installed package."""
-    return path.startswith(_PYTHON) or "site-packages" in path or "dist-packages" in path
+    return path.startswith(_PYTHON) or _PACKAGE_FOLDER.search(path) is not None
 
 
 @lru_cache(maxsize=1024)

@@ -124,7 +124,7 @@ class Regressor(Classifier):
         return self.net(x)[:, :1]
 
     def training_step(self, batch: Any, _: int) -> Any:
-        return (self(batch[0]) - batch[1]).square().mean()
+        return (self(batch[0]) - batch[1].reshape(-1, 1)).square().mean()
 
 
 class SlowBody(Usual):

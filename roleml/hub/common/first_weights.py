@@ -11,8 +11,9 @@ from roleml.hub.common.submission import Study
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
 
-#: the beginning of an array, with which a command can hand weights to a role
-_LIST_OF_NUMBERS = re.compile(r"\[\s*[-+.\d]")
+#: the arguments with which a command can hand weights to a role: by their names, or as arrays in a mapping
+_WEIGHTS = re.compile(r"\b(update|state)\s*[=:]|\{.*\[", re.DOTALL)
+_QUOTES = re.compile(r"""["'\\]""")
 
 
 def sent_weight_checksums(study: Study) -> set[str]:
@@ -24,7 +25,7 @@ def sent_weight_checksums(study: Study) -> set[str]:
 def has_written_weights(study: Study) -> bool:
     """Return True if a run can get weights without a file: from a command, or from a model in sent code."""
     commands = value_at(study.config, "experiment", "commands") or ()
-    if any(_LIST_OF_NUMBERS.search(str(command)) for command in commands):
+    if any(_WEIGHTS.search(_QUOTES.sub("", str(command))) for command in commands):
         return True
     of_models = [each.value for each in values_in(study.config) if "model" in each.path]
     packages = {value.partition(".")[0] for value in of_models if isinstance(value, str) and "." in value}

@@ -127,21 +127,22 @@ def backpropagate(
     `inputs` has each layer's inputs. `delta` is the loss's gradient with respect to the last layer's outputs.
 
     A unit that learns from one row has that row in its weights. So with `least_rows`, a hidden unit that
-    fewer rows activate learns nothing, and neither does one that `_has_few_rows`. This changes `inputs` and
-    `delta` in place.
+    fewer rows activate learns nothing, and neither does any unit or output that `_has_few_rows`. This changes
+    `inputs` in place.
     """
     weights = network.coefs_
     if least_rows > 1:
         for outputs in inputs[1:]:
             outputs[:, np.count_nonzero(outputs, axis=0) < least_rows] = 0
-        if delta.shape[1] > 1:  # the output of a class that no row has is like a hidden unit
-            delta[:, (delta >= 0).all(axis=0) & _has_few_rows(delta, least_rows)] = 0
     gradients = Gradients([*weights, *network.intercepts_], delta.dtype)
     for layer in reversed(range(len(weights))):
-        gradient = np.matmul(inputs[layer].T, delta, gradients.by_param[layer])
+        learned = delta
+        if least_rows > 1 and layer == len(weights) - 1:  # hidden layers need all outputs, or they diverge
+            learned = np.where(_has_few_rows(delta, least_rows), 0, delta)
+        gradient = np.matmul(inputs[layer].T, learned, gradients.by_param[layer])
         if network.alpha:
             gradient += network.alpha * weights[layer]
-        np.add.reduce(delta, out=gradients.by_param[len(weights) + layer])
+        np.add.reduce(learned, out=gradients.by_param[len(weights) + layer])
         if layer:
             # with a single output, `matmul` uses no BLAS
             delta = delta.dot(weights[layer].T) if delta.shape[1] == 1 else delta @ weights[layer].T

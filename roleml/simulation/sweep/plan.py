@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from roleml.experiments.detectors import lacks_detector_defaults
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.earlier.compat import FIRST_SWEEP
 from roleml.experiments.short_form.earlier.recorded_options import are_same_options, short_options
@@ -159,6 +160,8 @@ def with_guesses_of_earlier_runs(experiment: Experiment, folder: Path) -> Experi
         is_in_sweep = exists(own / RUN) and not _REPLACED.search(own.name)
         if is_in_sweep and has_first_guesses(Run.read(own).settings):
             return experiment.with_decisions(FIRST_SWEEP)
+        if is_in_sweep and experiment.short and lacks_detector_defaults(Run.read(own).settings):
+            return experiment.with_decisions(StoredDecisions(lacks_detector_defaults=True))
     return experiment
 
 

@@ -19,7 +19,7 @@ from roleml.hub.site_rules.enforcement import floors_for
 from roleml.hub.site_rules.policy import judge_run, proposal_of, refusal_reason
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.data import read
-from roleml.library.floors import FLOORS, impose
+from roleml.library.floors import FLOORS, Floors, impose
 from roleml.library.models.sklearn import MLPClassifierModel
 from roleml.library.trainers.local_steps import DataPosition
 from tests.hub.sites import NAMES, Sites, commanded, network_run, schema
@@ -238,12 +238,20 @@ def test_a_test_without_training_takes_any_weights(from_own_weights):
     assert refusal({"federated": options}) == ""
 
 
-def test_weights_in_a_command_are_a_users_weights():
-    study = submitted(commanded("epoch", "call trainer train")).study
-    commands = ["call trainer apply-update --payloads update={weight_0: [[0.5, -1]]}"]
-    config = {**study.config, "experiment": {"commands": commands}}
+@pytest.mark.parametrize(
+    ("arguments", "has_weights"),
+    [
+        ("update={weight_0:[[0.5,-1]]}", True),
+        ('update=\'{"bias_0":["7.5","1"]}\'', True),
+        ("up'date'=[0.5,1]", True),
+        ("models='{a: {bias_0: [1, 2]}}'", True),
+        ("milestones=[1,2]", False),
+    ],
+)
+def test_weights_in_a_command_are_a_users_weights(arguments, has_weights):
+    study = submitted(commanded("epoch", f"call trainer train {arguments}")).study
     run = replace(RUN, continues_own_model=True)
-    assert "a user's weights" in refusal_reason(site(), run, Submission.of(replace(study, config=config)))
+    assert ("a user's weights" in refusal_reason(site(), run, Submission.of(study))) == has_weights
 
 
 def test_a_model_in_the_code_of_the_server_is_a_users_weights():
@@ -271,3 +279,40 @@ def test_a_schema_with_shifted_means_reveals_no_row(tmp_path, monkeypatch, min_c
     found = (weights[:, bias != 0] / bias[bias != 0]).T
     distances = np.abs(found[:, None] - (rows - 26) / 17).max(axis=2, initial=0)
     assert (distances < 0.01).any() == reveals
+
+
+@pytest.mark.parametrize(("least_rows", "reveals"), [(1, True), (5, False)])
+@pytest.mark.parametrize("classes", [2, 5000])
+def test_the_output_of_a_class_with_one_row_in_the_batch_reveals_no_row(classes, least_rows, reveals):
+    impose(Floors(least_rows=least_rows), Path("floors.json").absolute())
+    x = np.random.default_rng(0).normal(size=(50, 6))
+    y = (np.arange(50) == 7).astype(int)
+    model = MLPClassifierModel(6, classes, hidden=[], lr=1.0, seed=1)
+    before = model.get_params()
+    if classes == 2:  # an earlier training has made the model sure of the common class
+        before["bias_0"][-1] = -12
+        model.set_params(before)
+    before = {name: value.astype(float) for name, value in before.items()}
+    model.train([(x, y)])
+    weights, bias = (model.get_params()[name] - before[name] for name in ("weight_0", "bias_0"))
+    found = (weights[:, bias > 1e-3] / bias[bias > 1e-3]).T
+    assert (np.abs(found - x[7]).max(axis=1, initial=0) < 0.05).any() == reveals
+
+
+@pytest.mark.parametrize(
+    ("rows", "options", "trains"),
+    [
+        (700, {"valid": {"age": [20, 22]}}, False),
+        (700, {"missing": list(range(23, 90))}, False),
+        (700, {"valid": {"age": [20, 35]}}, True),
+        (40, {"valid": {"age": [22, 90]}}, True),
+    ],
+)
+def test_options_that_take_the_target_from_most_rows_need_fifty_rows(rows, options, trains):
+    Path("north.csv").write_text("weight,age\n" + "".join(f"{n}.5,{20 + n % 70}\n" for n in range(rows)))
+    impose_rules_for(network_run())
+    if trains:
+        assert read("north.csv", target="age", task="regression", **options).size("train") > 0
+    else:
+        with pytest.raises(ValueError, match="most rows have no usable target"):
+            read("north.csv", target="age", task="regression", **options).batches()

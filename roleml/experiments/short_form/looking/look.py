@@ -70,7 +70,7 @@ def choose_batches(plan: Plan, stored: StoredDecisions | None, *, tries: bool = 
         continued = plan.continuing(stored)
         if continued is not plan:
             return with_held_out_batch_sizes(continued) if tries and stored.rebatched_all_tests else continued
-    if stored.data is None and not (stored.is_old or plan.uses_columns):
+    if stored.data is None and not (stored.is_old or stored.lacks_detector_defaults or plan.uses_columns):
         plan = _with_detector_defaults(plan)
     try:
         guessed = adapt_data_to_model(plan) if tries else plan
