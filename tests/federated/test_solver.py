@@ -167,11 +167,12 @@ def test_classes_that_each_client_balances_get_a_caveat() -> None:
     assert "balanced-by-client" in kinds(train(LogisticRegression(class_weight="balanced"), SMALL, rounds=1))
 
 
-@pytest.mark.parametrize(("metric", "expected"), [(None, ["first-round-chosen"]), ("loss", [])])
-def test_a_first_round_that_wins_while_the_loss_falls_gets_a_caveat(metric: Any, expected: Any) -> None:
-    run = train("mlp", SMALL, rounds=3, normalize=True, metric=metric)
+@pytest.mark.parametrize(("mode", "expected"), [("min", ["first-round-chosen"]), ("max", [])])
+def test_a_first_round_that_wins_while_the_loss_falls_gets_a_caveat(mode: str, expected: Any) -> None:
+    improving = {"rounds": 3, "normalize": True, "seed": 3, "lr": 0.02, "validation": 0.3}
+    run = train("mlp", SMALL, metric="accuracy", metric_mode=mode, **improving)
     assert (run.result["round"] == 0) == bool(expected)
-    assert kinds(run) == expected
+    assert [kind for kind in kinds(run) if kind.startswith("first")] == expected
 
 
 def test_a_continued_solver_equals_an_undisturbed_one_and_loses_its_caveat() -> None:

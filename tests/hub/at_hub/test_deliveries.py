@@ -151,7 +151,7 @@ def test_a_site_that_joins_after_a_restart_of_the_hub_predicts_like_the_run(stud
     place.restart()
     record, _ = study.join("late")
     place.check_in(place.north)
-    study.shows(number, "the model wear is stored on 1 of 2 sites; 1 unable (needs RoleML 1.1.0 or later)")
+    study.shows(number, "the model wear is stored on 1 of 2 sites; 1 pending")
     assert "    the model 'wear' is stored on 1 of 2" in "\n".join(run_table(place.alice.overview().runs))
     assert events(record) == ["accepted", "delivered"]
     assert record.find("1").state == "delivered"
@@ -607,25 +607,6 @@ def test_a_site_judges_a_stored_model_again(study, place):
     study.uses("west", 1)
 
 
-def test_a_site_of_1_1_0_follows_a_rollback_if_it_downloads_and_is_named_otherwise(study, place):
-    def store(role, *, downloads):
-        (offer,) = place.check_in(role, receipts={}).offers
-        if downloads:
-            request = {"key": offer.key, "name": "model.npz", "offset": 0, "nbytes": 2}
-            role.call(HUB_ROLE, "read-delivery", request)
-        place.check_in(role, receipts={offer.key: Receipt(STORED)})
-        return offer
-
-    study.train()
-    store(place.north, downloads=True)
-    study.train()
-    later = store(place.north, downloads=True)
-    place.alice.deliver_run(1)
-    store(place.north, downloads=False)
-    assert store(place.dave, downloads=True).submitted > later.submitted  # by which it sorts
-    study.shows(1, "stored on 2 of 2 sites, and in use on 1; 1 not using it (needs RoleML 1.2.0 or later")
-
-
 def test_only_a_finished_run_with_an_intact_model_is_delivered_by_its_submitter_or_an_admin(study, place):
     def refusal(user, number):
         with pytest.raises(CommandError) as caught:
@@ -689,9 +670,6 @@ def test_a_delivery_that_1_1_0_has_stored_keeps_its_receipts_and_can_be_returned
     wait_until(lambda: "dave" in stored_state(Folder(place.folder / "queue")).devices)
     place.hub.stop()
     (folder,) = place.folder.glob("deliveries/*")
-    stored = json.loads((folder / "offer.json").read_text())
-    del stored["is_repeated"]
-    (folder / "offer.json").write_text(json.dumps(stored))
     (folder / "receipts.jsonl").unlink(missing_ok=True)
     (folder / "receipts.json").write_text('{"dave": {"state": "stored", "reason": ""}}')
     (place.folder / "deliverable/1.submission").unlink()

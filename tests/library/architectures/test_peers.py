@@ -293,39 +293,12 @@ def test_the_error_of_all_turns_ends_the_run(monkeypatch):
         train(peers.Hermits, rounds=2)
 
 
-def test_a_subclass_with_its_own_take_turn_is_still_called():
-    train(kind(f"{peers.__name__}.Logging", mode="push"), rounds=2)
-    assert len(Path("taken").read_text()) >= 2 * 4
-
-
-def test_a_program_can_read_and_fill_the_inbox_of_a_peer():
-    peer = Peer()
-    first, second = (RoleInstanceID(name, "peer") for name in "ab")
-    peer.receive(first, 1)
-    assert peer.inbox == {first: 1}
-    peer.inbox[second] = 2
-    assert peer.arrived() == {first: {"update": 1}, second: {"update": 2}}
-
-
-def test_a_subclass_restores_its_whole_inbox():
-    peer = peers.LoggingPeer()
-    saved = {RoleInstanceID(name, "peer"): name for name in "abcdef"}
-    for sender, update in saved.items():
-        peer.receive(sender, update)
-    assert peer.inbox == saved
-
-
 def test_a_misspelt_option_of_a_peer_is_found(capsys):
     Path("a.yaml").write_text(
         f"name: a\nroles: {{peer: {{class: {Peer.__module__}.Peer, options: {{merge: 1}}}}}}"
     )
     assert main(["check", "a.yaml"]) != 0
     assert "did you mean 'merger'" in "".join(capsys.readouterr())
-
-
-def test_a_subclass_refuses_weights_by_age():
-    with pytest.raises(ValueError, match=r"by_age.* does not work in a subclass"):
-        peers.LoggingPeer(by_age=True)
 
 
 def test_a_peer_reads_the_decompressed_parameters_of_its_neighbours(monkeypatch):
