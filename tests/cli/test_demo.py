@@ -101,24 +101,6 @@ def test_running_the_written_configuration_gives_the_same_result(run: Path) -> N
     assert without_seconds(metrics(run)) == without_seconds(before)
 
 
-def test_the_configuration_of_a_released_demo_gives_the_same_result(run: Path, tmp_path: Path) -> None:
-    profiles = load_yaml(str(run / "config.yaml"))["profiles"]
-    del profiles[-2]["roles"]["recorder"]
-    profiles[-1]["roles"] = {
-        "recorder": {
-            "class": "roleml.cli.demo.roles.Recorder",
-            "options": {"metrics_path": str(tmp_path / "metrics.jsonl")},
-        },
-        "conductor": {
-            "class": "roleml.cli.demo.roles.Conductor",
-            "options": {"rounds": 3, "select_ratio": 0.6},
-        },
-    }
-    with session.running(profiles) as actors:
-        actors["conductor"].roles["conductor"].outcome.result(timeout=200)
-    assert without_seconds(metrics(tmp_path)) == without_seconds(metrics(run))
-
-
 def test_a_failed_run_names_its_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -11,7 +11,6 @@ from typing import Any, get_type_hints
 import pytest
 
 from roleml import federated
-from roleml.cli.main import parser
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.keys import ExperimentOptions
 from roleml.experiments.short_form.choices.options import TRAINING
@@ -119,7 +118,6 @@ def test_batch_is_another_name_of_stack(written: str, changed: str) -> None:
     assert short(**{written: 4}).changed(settings={"stack": 2}).stack == 2
     assert short().changed(settings={changed: 2}).stack == 2
     assert getattr(ExperimentOptions(**{written: 4}), changed) == 4
-    assert parser().parse_args(["simulate", "a.yaml", f"--{written}", "4"]).stack == 4
 
 
 def test_two_sizes_of_a_stack_are_refused() -> None:

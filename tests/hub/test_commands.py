@@ -46,7 +46,6 @@ class Scripted(HubClient):
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
-        self._is_listening = True  # it has no actor
         self.folder, self.is_online = folder, True
         self.states: list[RunView | BaseException] = [RUNNING]
         self.orders: list[Any] = []
@@ -70,9 +69,10 @@ class Scripted(HubClient):
         state = self.states.pop(0) if self.states[1:] else self.states[0]
         if isinstance(state, BaseException):
             raise state
-        if service == "follow-run":
-            return asdict(RunChanges(asdict(state), interval_s=0))
         return asdict(Overview("alice", [state], DEVICES))
+
+    def _ask_for_changes(self, number: int, revision: str) -> RunChanges:
+        return RunChanges(asdict(self.view(number)), interval_s=0)
 
     def record(self, warning: str = "late") -> None:
         with Run.begin(self.folder, name="study") as run:

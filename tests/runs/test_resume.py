@@ -60,7 +60,7 @@ def test_other_settings_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
     }.items():
         assert simulate("digits", *RESUME, change, code=2) == first
         assert text in capsys.readouterr().err
-    assert simulate("digits", *RESUME, "--batch=2", "-v", algorithm="fedavg").id == first.id
+    assert simulate("digits", *RESUME, "--stack=2", "-v", algorithm="fedavg").id == first.id
     experiment = Experiment.load("digits.yaml").changed(seed=1, actor={"checkpoint": "saved", "resume": True})
     with pytest.raises(CommandError, match="seed was 0"):
         run(experiment)

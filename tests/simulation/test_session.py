@@ -235,11 +235,19 @@ def test_the_conductor_must_be_a_subclass_of_conductor(folder: Path) -> None:
 def test_without_commands_the_conductor_reads_them_from_the_terminal(folder: Path) -> None:
     file = change(folder, "  commands: [start, quiet]\n", "")
     with Program(folder, "roleml", "simulate", str(file)) as program:
-        program.write("start --times 3\nunknown\n")
+        program.write("start --times 3\n")
         program.close_input()
         assert program.end() == 0, program.text
-    assert "unknown command 'unknown'" in program.text
     assert "3 roles on 4 actors" in program.text
+
+
+def test_a_mistyped_command_in_a_pipe_fails_the_run(folder: Path) -> None:
+    file = change(folder, "  commands: [start, quiet]\n", "")
+    with Program(folder, "roleml", "simulate", str(file)) as program:
+        program.write("unknown\nstart --times 3\n")
+        program.close_input()
+        assert program.end() == 1, program.text
+    assert "unknown command 'unknown'" in program.text
 
 
 def test_a_script_ends_at_the_first_command_that_fails(folder: Path) -> None:
@@ -279,7 +287,6 @@ def test_the_command_line_prints_the_outcome(folder: Path, capsys: pytest.Captur
         (["config.yaml", "--processes"], 2, "--broker"),
         (["config.yaml", "--broker", "amqp://127.0.0.1:9"], 3, "cannot connect"),
         (["config.yaml", "--devices", "nowhere.yaml"], 2, "nowhere.yaml: No such file"),
-        (["config.yaml", "--device", "nowhere.yaml"], 2, "nowhere.yaml: No such file"),
     ],
 )
 def test_errors_are_reported(
@@ -450,7 +457,7 @@ def test_a_process_for_each_actor_gives_the_same_result(folder: Path, broker_url
     assert outcomes[0]["result"]["total"] == outcomes[1]["result"]["total"] == 14
     # without a record, which separate processes send through the broker
     apart = run_apart(Experiment.load(folder / "config.yaml"), broker_url)
-    assert abs(outcomes[0]["bytes_sent"] - apart.bytes_sent) < 3000
+    assert abs(outcomes[0]["bytes_sent"] - apart.bytes_sent) < 6000  # its Conductor asks for their reports
 
 
 LOGGING = """

@@ -283,7 +283,8 @@ def _min_count_objections(settings: DeviceSettings, run: Proposal) -> Iterator[s
             yield (
                 "trains a user's weights only if it trusts her, since designed weights reveal rows; begin "
                 "without them, also in commands, or with a model that this hub has trained from scratch, "
-                "sign the run with a key that the site trusts, or ask its owner for 'allow_user_weights: true'"
+                "sign the run with a key that the site trusts, or ask its owner for "
+                "'allow_user_weights: true'"
             )
     training_sets = [each for each in readings_in(run.own) if each.get("part", "train") == "train"]
     for reading in (*training_sets, *_training_readings(run)):

@@ -130,9 +130,8 @@ class Costly(MLPClassifierModel):
 def test_the_direction_of_an_unusual_metric_is_asked_for(tmp_path: Path) -> None:
     model = f"{__name__}.Costly"
     for options in ({"metric": "cost"}, {"metric": "clients.cost", "evaluate_every": 1, "patience": 3}):
-        assert found(tmp_path, model=model, **options) == []  # earlier configurations have no `mode`
-        (warning,) = warnings_of(tmp_path)
-        assert f"'metric' is {options['metric']}, and RoleML does not know whether low" in warning
+        (error,) = found(tmp_path, model=model, **options)
+        assert f"'metric' is {options['metric']}, and RoleML does not know whether low" in error
         assert found(tmp_path, model=model, mode="min", **options) == []
         assert warnings_of(tmp_path) == []
 
