@@ -363,7 +363,7 @@ def test_the_categories_of_the_submitter_count_only_if_no_study_is_possible(
     with_study(hub, data="own.csv", updates=None, **options)
     Path("own.csv").write_text("ward,ill\n" + "a,no\nb,yes\na,yes\nb,no\n" * 20)
     monkeypatch.setattr(f"{__name__}.DEVICES", [DeviceView("north", device, labels=["eu"])])
-    hub.states = [*[replace(FINISHED, state=state)] * 4, FINISHED]  # three overviews, and the study
+    hub.states = [*[replace(FINISHED, state=state)] * 3, FINISHED]  # two overviews, and the study
     assert main(["submit", "study.yaml"]) == 0
     (schema, *_) = (each["schema"] for each in readings_in(hub.orders[-1].config["roles"]))
     assert schema["inputs"][0]["categories"] == (["a", "b"] if warning else ["a", "z"])

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from roleml.hub.at_user.schema_study import exact_sum_options, has_noise
+from roleml.hub.at_user.schema_study import exact_sum_options
 from roleml.hub.site_rules.proposal import Proposal
 from roleml.library.updates.pipeline import STEPS, read_steps
 from roleml.library.updates.step import Stage
@@ -16,6 +16,7 @@ from roleml.runs.config_reader import (
     DEFAULT_DELTA,
     element_of,
     find_step,
+    has_noise,
     is_class,
     roles_in,
     roles_named,

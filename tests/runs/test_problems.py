@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+import roleml
 import roleml.essentials as rml
 from roleml.cli.main import main
 from roleml.core.actor.actor import is_healthy
@@ -205,13 +206,13 @@ def test_another_implementation_needs_only_our_protocol(
     assert [each.level for each in problems(device.survey())] == levels
 
 
-def test_an_actor_of_f6580d3_is_shown_without_its_observers(device: Device, strict: Strict) -> None:
+def test_an_actor_whose_report_lacks_optional_fields_is_shown(device: Device, strict: Strict) -> None:
     for key in ("build", "time", "certificate_ends_at", "running"):
         del device.report[key]
-    device.report["links"] = {"observer-host-12": 5, "server": 7}
+    device.report["links"] = {"server": 7}
     code, (warning,) = strict(device.survey())
     assert code == 1
-    assert "an earlier build: device" in warning
+    assert f"({roleml.__version__}: device;" in warning
     found = exposed(device.survey())
     assert value(found, "roleml_role_ready", actor="device", role="worker") == 1
     assert [number for (name, _), number in found.items() if name == "roleml_link_bytes_total"] == [7]

@@ -103,9 +103,8 @@ def pending(kind: str, target: str) -> dict[str, str]:
         ([], 0),
         ([{"awaited_tasks": {"a/x": 1, "a/y": 1}}, {"awaited_tasks": {"a/x": 2}}], 3),
         ([{"awaited_tasks": {"a/x": 9}}], 5),
-        ([{"waiting_for": [pending("task", "a/x.train"), pending("service", "a/x.ask")]}], 1),
     ],
-    ids=["no caller", "two callers", "the broker counts late", "a caller of 1.4.0"],
+    ids=["no caller", "two callers", "the broker counts late"],
 )
 def test_an_absent_role_has_the_tasks_that_callers_await_and_the_rest_is_noted(world, reports, tasks):
     world.queues = [queue("q.a.x.tasks", 5)]

@@ -86,7 +86,7 @@ def test_the_argument_of_the_users_algorithm_needs_a_longer_name(algorithm: Any)
 
 def test_a_submission_gives_a_short_name_the_same_meaning() -> None:
     with pytest.raises(SettingError, match="'window' is ambiguous"):
-        Draft.read(write(algorithm=ALGORITHM), None, {"window": 3}, {})
+        Draft.read(write(algorithm=ALGORITHM), None, {"window": 3}, {}).submission()
     draft = Draft.read(write(algorithm=ALGORITHM), None, {"federated.window": 3, "stride": 2}, {})
     assert (draft.role_settings, draft.options["window"], draft.options["stride"]) == ({}, 3, 2)
     draft = Draft.read(write(algorithm=ALGORITHM), None, {}, {}).with_options(window=5)

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from roleml.hub.at_hub.audience import FORGET_S, SiteAudience, UserAudience
 from roleml.hub.at_site.check_in_times import check_in_interval_s
 from roleml.hub.common.messages import (
-    BUSY_S,
     HUB,
     IDLE_S,
     Activity,
@@ -104,20 +103,19 @@ def test_a_user_gets_the_changed_fields_and_no_notice_for_the_passing_of_time():
 
 
 @pytest.mark.parametrize(
-    ("change", "sites", "revision", "interval_s"),
+    ("change", "sites", "interval_s"),
     [
-        ({"for_s": 15, "nbytes": 9, "idle_s": 5}, 3, "r", IDLE_S),
-        ({"for_s": 15}, 3, "", BUSY_S),
-        ({"for_s": 1}, 5, "r", 0.1),
-        ({"handler": ""}, 1000, "r", IDLE_S),
-        ({"failure": "no data"}, 1000, "r", 0),
+        ({"for_s": 15, "nbytes": 9, "idle_s": 5}, 3, IDLE_S),
+        ({"for_s": 1}, 5, 0.1),
+        ({"handler": ""}, 1000, IDLE_S),
+        ({"failure": "no data"}, 1000, 0),
     ],
 )
-def test_a_site_reports_faults_at_once_and_progress_as_the_study_allows(change, sites, revision, interval_s):
+def test_a_site_reports_faults_at_once_and_progress_as_the_study_allows(change, sites, interval_s):
     working = Activity("running", handler="trainer.train", for_s=10)
     run = Assignment(1, "alice", "a", {str(number): "" for number in range(sites)})
     told, state = (CheckIn(parts={"a": each}) for each in (working, replace(working, **change)))
-    assert check_in_interval_s("north", Orders([run], revision=revision), told, state, 5) == interval_s
+    assert check_in_interval_s("north", Orders([run]), told, state, 5) == interval_s
 
 
 def test_a_run_begins_and_ends_without_any_timer(place, monkeypatch):

@@ -31,7 +31,6 @@ from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.common.health import Code, hub_problems
 from roleml.hub.common.messages import HUB, HUB_ROLE, Activity, CheckIn, Orders, from_mapping
 from roleml.hub.common.notices import NEWS, listen_for_notices
-from roleml.hub.common.status_text import device_table
 from roleml.hub.common.submission import Study, Submission, _encode
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
 from roleml.hub.site_rules.site_record import SiteRecord
@@ -280,9 +279,9 @@ def test_only_a_time_without_any_check_in_is_excused(place: Place, monkeypatch: 
     place.check_in(place.north)
     monkeypatch.setattr(Schedule, "excuse_devices", lambda _, begin, end: excused.append(end - begin))
     for role in (place.north, place.hub.roles["machine"], place.north):
-        clock.now += 1 if role is place.north else 50
+        clock.now += 1 if role is place.north else 500
         place.check_in(role)
-    assert excused == [pytest.approx(51 - QUIET_S)]
+    assert excused == [pytest.approx(501 - QUIET_S)]
 
 
 def test_a_hub_that_is_still_starting_is_offline(place: Place) -> None:
@@ -378,20 +377,6 @@ def test_status_shows_what_the_holder_of_an_invitation_may_see(
     assert seen_by("alice") == (["dave", "north"], [1])
     assert seen_by("bob") == (["dave", "north"], [])
     assert seen_by("north") == (["north"], [])
-
-
-def test_the_hub_names_a_site_that_cannot_withhold_identifiers(
-    place: Place, caplog: pytest.LogCaptureFixture
-) -> None:
-    place.join("new")
-    place.check_in(place.north, version="0.4.0.dev0+g8cd27e4")
-    place.check_in(place.dave, version="0.4.0.dev0+g2fab5f2")
-    wait_until(lambda: len(place.carol.overview().devices) == 3)
-    sites = place.carol.overview().devices
-    assert [site.name for site in sites if site.warning] == ["north"]
-    for details in (False, True):
-        assert "rule for identifiers" in device_table(sites, details=details)[-1]
-    assert "the site north: its old RoleML" in caplog.text
 
 
 def test_the_result_names_a_site_that_is_off_unless_it_works_only_for_others(

@@ -116,7 +116,7 @@ def test_one_approval_covers_all_admissions_and_the_run_begins_with_the_first():
 def test_the_download_of_a_resting_run_holds_up_other_runs_only_to_save_its_checkpoints(has_folder):
     site = test_owner.Site()
     site.packed["1"] = None
-    site.runs["1"] = replace(RESTING, token="1")
+    site.runs["1"] = replace(RESTING, token="1", digest="1")
     if has_folder:
         Path("north/parts/1").mkdir(parents=True)
     site.check_in()

@@ -59,7 +59,7 @@ class Site:
     def _answer(self, _: Any, channel: str, args: Any) -> Any:
         if channel == "read-submission":
             packed = self.packed[args["digest"]]
-            return {"piece": packed[args["offset"] :], "total": len(packed)}
+            return packed and {"piece": packed[args["offset"] :], "total": len(packed)}
         self.told = args["told"]
         return asdict(Orders(list(self.runs.values())))
 

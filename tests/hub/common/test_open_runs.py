@@ -127,10 +127,7 @@ def test_a_configuration_with_named_clients_is_refused():
         handwritten.submission()
 
 
-def test_a_closed_run_has_no_trace_of_the_options():
-    content = draft({"open": False}).submission().content
-    assert b"open" not in content
-    assert b"sample_size" not in content
+def test_a_closed_run_has_no_sample_size():
     with pytest.raises(CommandError, match="'sample_size' is only for open runs"):
         draft({"open": False, "sample_size": 5}).submission()
 

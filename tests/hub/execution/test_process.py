@@ -13,6 +13,7 @@ from unittest.mock import MagicMock, Mock, call
 
 import pytest
 
+import roleml
 from roleml.experiments.outcome import Outcome
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.submission import SCRIPT_FILE, Study, Submission
@@ -39,6 +40,7 @@ CONFIG = {
 }
 STUDY = Study("study", CONFIG, ["c1", "c2"], files={"app/a.py": b"a", SCRIPT_FILE: b"s"})
 READY = {
+    "version": roleml.__version__,
     "roles": {name: {"status": "READY"} for name in ("r", "conductor")},
     "sent": {"messages": 1, "nbytes": 5},
 }
@@ -61,7 +63,9 @@ class Machine:
         self.now += seconds
 
     def reports_of(self, names: Any, timeout_s: float = 5.0) -> dict[str, Any]:
-        starting = {"roles": {"r": {"status": "STARTING"}}} if self.now else None
+        starting = (
+            {"version": roleml.__version__, "roles": {"r": {"status": "STARTING"}}} if self.now else None
+        )
         return {name: READY if self.now >= self.up_s.get(name, 0) else starting for name in names}
 
     def load_config(self, config: Any) -> None:

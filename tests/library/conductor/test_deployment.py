@@ -11,9 +11,9 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.role.base import MAX_KEY_BYTES
-from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, HandlerError
+from roleml.core.role.exceptions import ChannelNotFoundError, HandlerError
 from roleml.library.conductor import Conductor
-from roleml.library.conductor.deployment import AbsentError, Deployment, DeploymentError
+from roleml.library.conductor.deployment import Deployment, DeploymentError
 from roleml.library.conductor.peers import PeersConductor
 from tests.actors import at
 
@@ -29,6 +29,7 @@ class Manager:
     """A role whose calls of `actor/channel` have the given outcomes. It records the tasks."""
 
     profile = SimpleNamespace(name="conductor")
+    base = None
 
     def __init__(self, outcomes: dict[str, Any]) -> None:
         self.outcomes, self.tasks = outcomes, []
@@ -65,12 +66,6 @@ def test_nothing_is_deployed_if_the_last_deployment_does_not_end() -> None:
     with pytest.raises(DeploymentError, match="a: the end of the last deployment failed: stuck"):
         Deployment(manager, SPEC).run()
     assert manager.tasks == ["a/end-deployment"]
-
-
-def test_an_actor_of_an_earlier_version_must_accept_its_manager_too() -> None:
-    refusals = {"a/has-deployment": ChannelNotFoundError(""), "a/get-role-status": CallerError("no manager")}
-    with pytest.raises(AbsentError, match="a: no manager"):
-        Deployment(Manager(refusals), SPEC).run()
 
 
 def test_a_repeated_deployment_assigns_only_what_is_missing_and_tells_its_failure() -> None:

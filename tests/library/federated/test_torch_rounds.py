@@ -197,16 +197,17 @@ def test_a_loader_shuffles_after_a_resume_as_without_it(host: Host) -> None:
 
 
 @pytest.mark.parametrize("shape", [(3,), (3, 1)])
-def test_the_log_tells_if_a_loss_compares_each_output_with_all_labels(
-    shape: Any, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_loss_must_not_compare_each_output_with_all_labels(shape: Any) -> None:
     class Regression(SimpleTorchXYModel):
         def build_model(self) -> Any:
             module = nn.Linear(2, 1)
             return module, torch.optim.SGD(module.parameters()), lambda a, b: (a - b.view(shape)).abs().mean()
 
-    Regression().train(DATA)
-    assert caplog.text.count("the labels of all samples") == (shape == (3,))
+    if shape == (3,):
+        with pytest.raises(ValueError, match="the labels of all samples"):
+            Regression().train(DATA)
+    else:
+        assert Regression().train(DATA)["loss"] > 0
 
 
 def test_the_log_names_a_misspelt_option_of_the_optimiser(caplog: pytest.LogCaptureFixture) -> None:
