@@ -69,9 +69,9 @@ def test_only_flags_are_expanded_and_only_by_their_own_command() -> None:
 def test_the_flag_of_another_command_is_not_taken_for_an_abbreviation_in_silence(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert parser().parse_args(["train", "--batch", "8", "--rou", "2"]).batch_size == 8
+    assert parser().parse_args(["train", "--client", "8", "--rou", "2"]).clients == 8
     assert capsys.readouterr().err == (
-        "roleml train: --batch is an option of another command; here, it is short for --batch-size\n"
+        "roleml train: --client is an option of another command; here, it is short for --clients\n"
     )
 
 

@@ -16,7 +16,7 @@ from roleml.core.role.types import Message
 from roleml.library.declarations import declared
 from roleml.library.mergers.robust import merger_factory
 from roleml.library.models.optimizers import LOCAL_STEPS
-from roleml.library.rounds.aggregation import Aggregation, Group
+from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.applied_options import OptionCheck, applied_options
 from roleml.library.rounds.clients.answers import Answer
 from roleml.library.rounds.clients.participation import (
@@ -31,7 +31,7 @@ from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.metrics import Mode
 from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.runner import RoundRunner
+from roleml.library.rounds.runner import Group, RoundRunner
 from roleml.library.rounds.schedules import Schedule
 from roleml.library.trainers.current_client import round_hint
 from roleml.library.trainers.seeding import LIKE_THE_SERVER

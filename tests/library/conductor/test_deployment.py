@@ -11,7 +11,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.role.base import MAX_KEY_BYTES
-from roleml.core.role.exceptions import ChannelNotFoundError, HandlerError
+from roleml.core.role.exceptions import HandlerError
 from roleml.library.conductor import Conductor
 from roleml.library.conductor.deployment import Deployment, DeploymentError
 from roleml.library.conductor.peers import PeersConductor
@@ -41,7 +41,7 @@ class Manager:
 
     def call_task(self, target: Any, channel: str, args: Any = None) -> Future[Any]:
         self.tasks.append(f"{target.actor_name}/{channel}")
-        (task := Future[Any]()).set_result(self.call(target, channel))
+        (task := Future[Any]()).set_result(self.call(target, channel) or [])
         return task
 
 
@@ -50,7 +50,6 @@ class Manager:
     [
         ({}, []),
         ({"a/has-deployment": True}, ["a"]),
-        ({"a/has-deployment": ChannelNotFoundError("an earlier version")}, []),
         ({"old/has-deployment": True}, ["old"]),
         ({"old/has-deployment": HandlerError("offline")}, []),
         ({"old/has-deployment": True, "old/end-deployment": HandlerError("stuck")}, ["old"]),

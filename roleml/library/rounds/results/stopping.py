@@ -345,7 +345,7 @@ class Goal:
             loss, other_loss = (self._pooled_metric(tests, loss_key) for tests in both)
         is_tie = math.isclose(value, than, rel_tol=_TIE_TOLERANCE)
         if is_tie and not math.isnan(loss - other_loss):
-            return loss < other_loss
+            return bool(loss < other_loss)
         return self._is_better(value, than)
 
     def _pooled_metric(self, tests: Collection[Any], key: str) -> float:
