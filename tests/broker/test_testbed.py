@@ -234,7 +234,7 @@ def test_boards_of_another_major_release_are_named_before_anything_changes(
         assert re.findall(r"(\w+) runs RoleML 1.5.0\S*; upgrade it to 2.0", output) == ["board1", "board3"]
     assert "(trainer)" not in lab.programs["board2"].text
 
-    lab.boot("board1", "board3")
+    lab.boot("conductor", "board1", "board3")
     lab.type(f"configure {file}")
     weight = lab.fit()
     lab.boot("board1", PYTHONPATH=package_of(LAST_RELEASE))
