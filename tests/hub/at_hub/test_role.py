@@ -31,7 +31,8 @@ from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.common.health import Code, hub_problems
 from roleml.hub.common.messages import HUB, HUB_ROLE, Activity, CheckIn, Orders, from_mapping
 from roleml.hub.common.notices import NEWS, listen_for_notices
-from roleml.hub.common.submission import Study, Submission, _encode
+from roleml.hub.common.submission import LIVE_RUNS, Study, Submission, _encode
+from roleml.hub.execution.network import Network
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError
@@ -438,6 +439,22 @@ class TestOtherMajorRelease:
             place.check_in(place.north, version="1.5.0")
         assert self.OLD_SITE in place.alice.view(1).waiting["north"]
         assert place.check_in(place.north, version=roleml.__version__).runs == [run]
+
+    @pytest.mark.parametrize("needs", [[], [LIVE_RUNS]], ids=["with commands", "live"])
+    def test_the_server_cannot_reach_the_process_of_an_old_site_until_its_upgrade(self, place, needs):
+        def address():
+            (run,) = place.check_in(place.hub.roles["machine"]).runs
+            return Network("embedded://", run, ["c1"]).session("c1")
+
+        place.alice.submit(Submission.of(Study("study", CONFIG, ["c1"], needs=needs)))
+        place.accept(place.north)
+        wait_until(lambda: place.alice.view(1).state == "running")
+        of_process = address()
+        with pytest.raises(CallerError):
+            place.check_in(place.north, version="1.5.0")
+        assert address() != of_process
+        place.check_in(place.north, version=roleml.__version__)
+        assert address() == of_process
 
     def test_a_site_waits_for_the_upgrade_of_its_hub(self, place, hub_version, caplog, monkeypatch):
         monkeypatch.setattr("roleml.hub.at_site.device.IDLE_S", 0.02)
