@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 
 import pytest
@@ -43,6 +44,7 @@ def test_a_logistic_regression_continues_to_the_weights_of_the_version_that_bega
 
 
 BEFORE_THE_SOLVER = """
+import json
 import sys
 
 import numpy as np
@@ -50,16 +52,19 @@ from sklearn.linear_model import Lasso, LogisticRegression
 
 from roleml import federated
 
-x = np.random.default_rng(0).normal(size=(150, 3))
+rng = np.random.default_rng(1)
+x = rng.normal(size=(600, 3))
+labels = (x + rng.normal(size=x.shape)).argmax(axis=1)
 results = []
-for model, y in ((LogisticRegression(), x.argmax(axis=1)), (Lasso(0.1), x.max(axis=1))):
+for model, y in ((LogisticRegression(), labels), (Lasso(0.1), x.max(axis=1))):
     options = {"clients": 2, "resume": True, "quiet": True}
     name = type(model).__name__
     if sys.argv[1] == "whole":
         federated.train(model, (x, y), rounds=2, checkpoint=f"begun-{name}", **options)
     run = federated.train(model, (x, y), checkpoint=f"{sys.argv[1]}-{name}", **options)
-    results.append((run.result["round"], run.model.coef_.tolist()))
-print("results:", results)
+    scores = [(row.get("val_accuracy"), row["val_loss"]) for row in run.metrics]
+    results.append({"chosen": run.result["round"], "weights": run.model.coef_.tolist(), "scores": scores})
+print("results:", json.dumps(results))
 """
 
 
@@ -69,5 +74,10 @@ def test_a_run_that_began_without_the_solver_keeps_its_rounds_and_its_choice(pac
     for version, checkpoint in (("2fab5f2", "whole"), (None, "begun")):
         code, output = run_program(tmp_path, "study", checkpoint, PYTHONPATH=package_of(version))
         assert code == 0, output
-        results.append(output.partition("results:")[2].splitlines()[0])
-    assert results[0] == results[1]
+        results.append(json.loads(output.partition("results:")[2].splitlines()[0]))
+    (whole, whole_lasso), (resumed, resumed_lasso) = results
+    assert resumed_lasso == {**whole_lasso, "scores": whole_lasso["scores"][2:]}
+    assert resumed["scores"] == whole["scores"][2:]
+    # The validation still chooses the round, and the loss decides between equal accuracies.
+    ranks = [(-accuracy, loss) for accuracy, loss in whole["scores"]]
+    assert resumed["chosen"] == ranks.index(min(ranks)) < len(ranks) - 1
