@@ -12,7 +12,6 @@ from roleml.hub.at_hub.hub_state import HubState
 from roleml.hub.common.delivery import WEIGHT_FILES
 from roleml.hub.common.first_weights import has_written_weights, sent_weight_checksums
 from roleml.hub.common.formats import FORMAT, checked_content
-from roleml.hub.common.messages import CHUNK_BYTES
 from roleml.hub.common.submission import Submission
 from roleml.hub.common.untrusted_files import open_regular_file
 from roleml.shared.paths import is_file
@@ -67,9 +66,7 @@ def _checksums_in(folder: Path, sizes: set[int] | None = None) -> Iterator[str]:
         with suppress(OSError):  # an admin may be deleting the run
             if is_file(folder / name) and (sizes is None or (folder / name).stat().st_size in sizes):
                 with open_regular_file(folder, name) as file:
-                    digest = hashlib.sha256()
-                    while chunk := file.read(CHUNK_BYTES):
-                        digest.update(chunk)
+                    digest = hashlib.file_digest(file, "sha256")
                 yield digest.hexdigest()
 
 

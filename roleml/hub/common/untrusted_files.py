@@ -11,8 +11,8 @@ import os
 import secrets
 import stat
 from contextlib import ExitStack, suppress
+from io import BufferedReader
 from pathlib import Path
-from typing import BinaryIO
 
 from roleml.shared.files_in_use import delete_file, rename
 from roleml.shared.paths import is_file
@@ -22,7 +22,7 @@ from roleml.shared.posix import has_posix
 MOST_DEPTH = 12
 
 
-def open_regular_file(folder: Path, name: str | Path) -> BinaryIO:
+def open_regular_file(folder: Path, name: str | Path) -> BufferedReader:
     """Open a file below a folder for reading. Raises OSError for a link on the way, or a special file."""
     if Path(name).is_absolute() or ".." in Path(name).parts:
         raise OSError(errno.EINVAL, "Not a file of the run", str(name))
@@ -39,7 +39,7 @@ def open_regular_file(folder: Path, name: str | Path) -> BinaryIO:
         return os.fdopen(os.dup(descriptor), "rb")
 
 
-def _open_without_links(folder: Path, name: Path) -> BinaryIO:
+def _open_without_links(folder: Path, name: Path) -> BufferedReader:
     """Do the work of `open_regular_file` where a folder cannot be opened."""
     file = folder.resolve() / name
     if name.anchor or file.resolve(strict=True) != file or not is_file(file):
