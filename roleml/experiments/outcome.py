@@ -10,8 +10,9 @@ from functools import cached_property
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.ending import first_failures
+from roleml.core.run_methods import RunEndedError
 from roleml.experiments.notebook import run_as_html
-from roleml.experiments.unfinished import RunEndedError, first_failures
 from roleml.library.recorder.entries import TOTAL_BYTES, is_client_count
 from roleml.messaging.stats import Sent
 from roleml.runs.json_values import plain

@@ -17,6 +17,7 @@ from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.core.advisories import advisory
+from roleml.core.ending import first_failures
 from roleml.experiments.device_profiles import describe_device, has_visible_outages
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.lifecycle import add_to_result
@@ -27,7 +28,6 @@ from roleml.experiments.short_form.looking.models import trial_of
 from roleml.experiments.short_form.looking.stack import suggested_stack
 from roleml.experiments.short_form.looking.task_choice import task_notes
 from roleml.experiments.short_form.looking.tested_model import tested_model
-from roleml.experiments.unfinished import first_failures
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
 from roleml.federated.series_files import SeriesFiles

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
@@ -111,6 +111,11 @@ class Tasks:
         """Return the ids of an actor's processes that have jobs here."""
         with self._lock:
             return {each.owner for each in self._tasks.values() if each.owner and each.source[0] == actor}
+
+    def called_by(self, actors: Collection[str]) -> list[Cancellation]:
+        """Return the tasks of these calling actors, except for the cancelled ones."""
+        with self._lock:
+            return [each for each in self._tasks.values() if each.source[0] in actors and not each.cancelled]
 
     def interrupt(self, chosen: Callable[[Cancellation], bool], reason: str) -> None:
         """Cancel the chosen tasks. Their callers still wait for an answer."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -211,6 +211,10 @@ class Server:
     def job_owners(self, actor: str) -> set[str]:
         """Return the ids of an actor's processes that have jobs here."""
         return self._tasks.owners(actor)
+
+    def tasks_of(self, actors: Collection[str]) -> list[Cancellation]:
+        """Return the tasks that these actors have called here, and that are neither done nor cancelled."""
+        return self._tasks.called_by(actors)
 
     def cancel_orphans(self, actor: str, candidates: set[str], running: str) -> None:
         """Cancel the jobs of each of an actor's `candidates` that is not its `running` process."""

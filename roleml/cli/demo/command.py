@@ -50,9 +50,9 @@ def run(arguments: argparse.Namespace) -> int:
     # these imports are slow, and `roleml --help` does not need numpy and matplotlib
     from roleml.cli.demo.application import actor_configs
     from roleml.cli.launch import chosen_broker
+    from roleml.core.run_methods import RunEndedError
     from roleml.experiments.experiment import Experiment
     from roleml.experiments.lifecycle import as_run, begin_run
-    from roleml.experiments.unfinished import RunEndedError
     from roleml.messaging.exceptions import MsgConnectionError
 
     try:

@@ -25,7 +25,7 @@ class Shutdown:
         self._ctx = ctx
         self._parts = parts
         self._mailbox = parts.mailbox
-        self._has_left = False
+        self.has_left = False
         self.deadline = Deadline()
         self.killed = False
         #: false once something exceeds the deadline
@@ -55,7 +55,7 @@ class Shutdown:
                     logger.exception("role %s ended with an error", name)
             self._parts.handshakes.handwave_all(self._ctx.handwaves)
         finally:  # also when interrupted, by another Ctrl-C
-            self._has_left = True
+            self.has_left = True
             self._mailbox.stop()
             logger.info("actor now stopped")
             self.ended.reach()  # last: the process may end right after this
@@ -88,7 +88,7 @@ class Shutdown:
 
     def end_late_calls(self) -> None:
         """After the deadline, end the calls that delay the stop: handwaves, or those of a role's stop()."""
-        if self._has_left:
+        if self.has_left:
             return
         before_s = time.monotonic() - LAST_MOMENT_S
         if any(pending.since < before_s for pending in self._mailbox.unanswered):

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.logs import logged_warnings
-from roleml.experiments.commands import conduct, conductor_of
+from roleml.experiments.commands import conductor_of
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.common.submission import Study
 from roleml.hub.execution.fleet_facts import FleetFacts
@@ -64,7 +64,7 @@ class OpenServer(Server):
         conductor = conductor_of(self._actors[CONDUCTOR])
         roles = sum(len(config["roles"]) for config in configs.values()) - 1  # without the Conductor
         recording.follow(configs, RECORDER_S)  # these are the hub's own actors, but the broker may be busy
-        outcome = conduct(self._experiment, conductor, roles)
+        outcome = self._execute(recording, conductor, roles)
         self._rotation.finish()
         reports = self._finish_recording(recording, conductor, configs, HURRIED_S)
         self._set_outcome(outcome, reports, len(configs), _abridged(logged_warnings.texts()))

@@ -69,7 +69,7 @@ class PlannedRun:
     #: the position of its combination among those of the sweep
     position: int = 0
     #: True if an unnoticed failure of a handler fails the run
-    is_strict: bool = False
+    is_strict: bool = True
 
     @property
     def label(self) -> str:

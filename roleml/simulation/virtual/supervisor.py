@@ -23,7 +23,7 @@ from roleml.shared.forks import handle_signal
 from roleml.shared.stop_limit import stop_limit
 from roleml.shared.units import duration
 from roleml.simulation.main_process.all_hosts import Hosts
-from roleml.simulation.virtual.waits import MOST_WAITS, describe_turn, describe_waits
+from roleml.simulation.virtual.waits import describe_turn, describe_waits
 from roleml.virtual.errors import DeadlockError, VirtualClockError
 from roleml.virtual.loop import TURN_S
 from roleml.virtual.watchdog import Stall, watch
@@ -173,9 +173,9 @@ class Supervisor:
             )
 
     def _deadlock_error(self, finding: str) -> DeadlockError:
-        """Return an error with the `finding`, the time, each failed `run()`, and the threads' waits."""
-        failed_runs = [] if self._hosts is None else self._hosts.failed_runs
-        lines = [f"earlier, {text}" for text in failed_runs[:MOST_WAITS]]
+        """Return an error with the `finding`, the time, a failed `run()`, and the threads' waits."""
+        failure = None if self._hosts is None else self._hosts.runs.look().failure
+        lines = [] if failure is None else [f"earlier, {failure}"]
         lines += describe_waits(self._hosts)
         return DeadlockError(
             "\n  ".join([f"the run is stuck at {duration(self._loop.now())}: {finding}", *lines])

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from roleml.experiments.unfinished import RunEndedError
+from roleml.core.run_methods import RunEndedError
 from roleml.hub.execution.run_book import BOOK, RunBook
 from roleml.shared.usage import CommandError
 
