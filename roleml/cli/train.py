@@ -6,7 +6,7 @@ import argparse
 import shlex
 from typing import Any
 
-from roleml.cli.flags import add_flags, given_data, given_flags
+from roleml.cli.flags import add_flags, add_strict, given_data, given_flags
 from roleml.cli.simulate import EXIT_CODES, add_clock, add_simulation_broker, carry_out, say_reading
 from roleml.cli.watching import add_recording
 from roleml.shared.usage import CommandError
@@ -43,6 +43,7 @@ def _add_options(parser: Any) -> None:
     for name, field in TRAINING.fields.items():
         if name not in ("data", "clock"):  # the parser already has these arguments
             add_flags(groups[field.option.group], {name: field}, script_args=shlex.split, model=str)
+    add_strict(groups[HelpGroup.RUNNING])
     add_simulation_broker(groups[HelpGroup.RUNNING])
     add_recording(groups[HelpGroup.OUTPUT])
     add = groups[HelpGroup.OUTPUT].add_argument

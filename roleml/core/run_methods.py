@@ -36,13 +36,15 @@ class Runs(NamedTuple):
     failure: Exception | None
 
 
-def await_runs(look: Callable[[], Runs], wait_for_change: Callable[[Runs], object]) -> Runs:
+def await_runs(
+    look: Callable[[], Runs], wait_for_change: Callable[[Runs], object], *, ends_at_failure: bool = True
+) -> Runs:
     """Wait until each `run()` has returned or is abandoned, and return the last look.
 
     Raises:
         RunEndedError: a `run()` has failed, or all are abandoned.
     """
-    while (runs := look()).awaited and runs.failure is None:
+    while (runs := look()).awaited and not (ends_at_failure and runs.failure):
         wait_for_change(runs)
     if runs.failure is not None:
         raise runs.failure
@@ -129,15 +131,15 @@ class RunTable:
                 failure=self._failure,
             )
 
-    def wait_for_change(self, _: Runs) -> None:
+    def _wait_for_change(self, _: Runs) -> None:
         """Wait until a `run()` has ended since the last wait. Only one thread may wait."""
         take(self._changes)
         while not self._changes.empty():
             self._changes.get()
 
-    def await_runs(self) -> Runs:
+    def await_runs(self, *, ends_at_failure: bool = True) -> Runs:
         """See the function `await_runs`."""
-        return await_runs(self.look, self.wait_for_change)
+        return await_runs(self.look, self._wait_for_change, ends_at_failure=ends_at_failure)
 
     def require_no_failure(self) -> None:
         """Raise RunEndedError if a `run()` has failed."""

@@ -65,6 +65,7 @@ def train(
     sign: FilePath | None = None,
     fleet: Mapping[str, Any] | None = None,
     purpose: str | None = None,
+    strict: bool = True,
     **options: Unpack[TrainKeywords],
 ) -> Trained:
     """Train a model with simulated clients or on real sites, and return the run. The model is not changed.
@@ -75,6 +76,7 @@ def train(
         CommandError: the run cannot travel to the sites, or they have refused it, or it was stopped.
 
     Args:
+        strict: False to let the run succeed despite a failed handler or unread task of your own roles.
     """
     if options.get("test_only"):
         raise CommandError("'test_only' is for files and the command line; call federated.evaluate instead")
@@ -82,7 +84,7 @@ def train(
     if hub is not None:
         return cast(Trained, _hub_call(hub, output, quiet).submit(experiment, sign, fleet, purpose))
     _refuse_without_hub(sign=sign, fleet=fleet, purpose=purpose)
-    overview, outcome = _run_experiment(experiment, output, quiet)
+    overview, outcome = _run_experiment(experiment, output, quiet, strict=strict)
     return Trained(overview, outcome)
 
 
@@ -210,7 +212,7 @@ def _refuse_without_hub(**arguments: Any) -> None:
 
 
 def _run_experiment(
-    experiment: Experiment, output: str | os.PathLike[str] | None, quiet: bool
+    experiment: Experiment, output: str | os.PathLike[str] | None, quiet: bool, *, strict: bool = True
 ) -> tuple[Overview, Outcome]:
     """Validate and simulate an experiment, and print a summary before and after it.
 
@@ -219,8 +221,9 @@ def _run_experiment(
     Args:
         output: the run folder, or None for a new one in `runs/`.
         quiet: print only warnings.
+        strict: see `train`.
     """
-    front_end = _PythonFrontEnd(None if output is None else Path(output), quiet=quiet)
+    front_end = _PythonFrontEnd(None if output is None else Path(output), quiet=quiet, strict=strict)
     try:
         with importing_from([experiment.path.parent]):  # else each step would search the folder again
             overview, outcome = front_end.simulate(experiment)
@@ -244,8 +247,9 @@ def _run_experiment(
 class _PythonFrontEnd(FrontEnd[Overview]):
     """A simulation that a program or a notebook has started."""
 
-    def __init__(self, folder: Path | None, *, quiet: bool) -> None:
+    def __init__(self, folder: Path | None, *, quiet: bool, strict: bool) -> None:
         super().__init__(quiet=quiet)
+        self._is_strict = strict
         self._folder = folder
         #: the advice on how to continue a training after Ctrl-C
         self.interruption_hint = ""
@@ -268,7 +272,7 @@ class _PythonFrontEnd(FrontEnd[Overview]):
         display = _choose_display(self.quiet)
         if display is not None:
             experiment = experiment.quieter()
-        return run(experiment, record=self.run, on_progress=display)
+        return run(experiment, record=self.run, on_progress=display, strict=self._is_strict)
 
     def say(self, text: str) -> None:
         if not self.quiet:

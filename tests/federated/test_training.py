@@ -52,7 +52,7 @@ def losses(trained: federated.Trained) -> list[float]:
 
 def test_each_option_is_an_argument_and_a_flag() -> None:
     names = {each.name for each in fields(Training)}
-    only_in_python = {"output", "quiet", "hub", "sign", "fleet", "purpose"}
+    only_in_python = {"output", "quiet", "hub", "sign", "fleet", "purpose", "strict"}
     assert inspect.signature(federated.train).parameters.keys() == names | only_in_python
     line = "train t.csv --target no --lr 1e-3 --ignore id,2020 --no-shuffle --model-args '{hidden: [4]}'"
     flags = vars(parser().parse_args(shlex.split(line)))

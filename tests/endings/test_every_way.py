@@ -1,0 +1,128 @@
+"""The contract of all ways to run an application: exit code 0 means that the work was done and stored."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.endings import ways
+from tests.endings.situations import COUNT
+from tests.endings.ways import Application, Stage
+
+pytestmark = [pytest.mark.system, pytest.mark.slow]
+
+IN_ONE_PROCESS = [ways.simulate, ways.virtual, ways.commands, ways.own_deployment, ways.run, ways.hosted]
+IN_SEVERAL_PROCESSES = [ways.workers, ways.remote_workers, ways.processes, ways.batch]
+#: These have the same ending as another way, so `make test` runs them only in the first situations.
+SIMILAR = [ways.virtual, ways.own_deployment, ways.workers, ways.remote_workers, ways.processes]
+
+
+def in_each_way(*, but=(), long=SIMILAR):
+    rows = [
+        pytest.param(way, id=way.__name__, marks=[pytest.mark.long] if way in long else [])
+        for way in IN_ONE_PROCESS + IN_SEVERAL_PROCESSES
+        if way not in but
+    ]
+    return pytest.mark.parametrize("way", rows)
+
+
+@pytest.fixture
+def run(way, tmp_path, request):
+    def run(*names, flags=()):
+        return way(Stage(Application(*names), tmp_path, request.getfixturevalue, flags))
+
+    return run
+
+
+@in_each_way(long=())
+def test_all_events_of_the_first_actor_are_handled_and_their_metrics_recorded(run, way):
+    ended = run("Emits", "Listens")
+    assert (ended.code, ended.marks("done")) == (0, COUNT), ended.output
+    if way not in (ways.run, ways.hosted):  # these keep no record
+        assert ended.recorded("accuracy") == list(range(COUNT))
+
+
+@in_each_way(long=())
+def test_a_failed_event_handler_fails_the_run(run):
+    ended = run("Emits", "FailsOnEvents")
+    assert ended.code == 1, ended.output
+    assert "/sink.on_made failed on" in ended.output
+    assert "ZeroDivisionError" in ended.output
+
+
+@in_each_way(long=())
+def test_a_model_is_written_after_the_last_task_that_nobody_awaits(run):
+    ended = run("SendsTasks", "Learns", "save")
+    assert ended.code == 0, ended.output
+    assert (ended.folder / "model.bin").read_bytes() == bytes(range(COUNT))
+
+
+@in_each_way()
+@pytest.mark.parametrize("source", ["SubmitsJobs", "ChainsCallbacks"])
+def test_jobs_and_callbacks_are_finished(run, source):
+    ended = run(source)
+    assert (ended.code, ended.marks("done")) == (0, COUNT), ended.output
+
+
+@in_each_way()
+def test_a_failed_task_that_nobody_reads_fails_the_run(run):
+    ended = run("IgnoresFailure")
+    assert ended.code == 1, ended.output
+    assert "never read its result" in ended.output
+
+
+@in_each_way()
+@pytest.mark.parametrize("source", ["ReadsFailure", "CancelsTask"])
+def test_a_failure_that_was_read_and_a_cancelled_task_do_not(run, source):
+    ended = run(source)
+    assert ended.code == 0, ended.output
+
+
+@in_each_way(but=[ways.hosted])
+def test_without_strictness_a_failed_handler_does_not(run):
+    ended = run("Emits", "FailsOnEvents", flags=["--no-strict"])
+    assert ended.code == 0, ended.output
+    assert "ZeroDivisionError" in ended.output
+
+
+@in_each_way(but=[ways.hosted])
+def test_a_failed_run_method_does_not_wait_for_its_endless_task(run):
+    ended = run("Fails")
+    assert ended.code == 1, ended.output
+    assert "ZeroDivisionError" in ended.output
+
+
+@in_each_way()
+def test_a_full_disk_fails_even_a_run_that_is_not_strict(run, way):
+    ended = run(
+        "SendsTasks", "Learns", "save_on_full_disk", flags=[] if way is ways.hosted else ["--no-strict"]
+    )
+    assert ended.code == 1, ended.output
+    assert "/sink.model is not saved" in ended.output
+
+
+@in_each_way(but=[ways.commands, ways.run])
+def test_a_run_method_may_stop_its_actor_while_its_tasks_run_elsewhere(run):
+    ended = run("StopsItsActor")
+    assert (ended.code, ended.marks("returned"), ended.marks("done")) == (0, 1, COUNT), ended.output
+
+
+@pytest.mark.parametrize("way", [ways.run])
+def test_a_run_method_may_stop_the_only_actor(run):
+    ended = run("StopsItsActor")
+    assert (ended.code, ended.marks("returned")) == (0, 1), ended.output
+
+
+@pytest.mark.long
+@in_each_way(but=[ways.virtual])
+def test_a_model_may_take_long_to_write(run):
+    ended = run("SendsTasks", "Learns", "save_slowly")
+    assert ended.code == 0, ended.output
+    assert (ended.folder / "model.bin").read_bytes() == bytes(range(COUNT))
+
+
+@in_each_way(long=[way for way in IN_ONE_PROCESS + IN_SEVERAL_PROCESSES if way is not ways.virtual])
+def test_an_endless_chain_is_named(run, way):
+    ended = run("Emits", "Rebounds")
+    assert ended.code == (0 if way is ways.hosted else 1), ended.output
+    assert "rebound" in ended.output
+    assert "await it in run()" in ended.output
