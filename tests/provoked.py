@@ -324,6 +324,6 @@ PROVOKED: dict[str, Callable[[Path], Any]] = {
     ),
     "RML-L001": lambda _: run(parser().parse_args(["run", "clinet1.yaml"])),
     "RML-L002": lambda _: RuntimeCLI().execute("strat"),
-    "RML-L003": raising(lambda: RunFailedError({"server": ValueError("the disk is full")})),
+    "RML-L003": raising(lambda: RunFailedError("server", ValueError("the disk is full"))),
     "RML-L005": raising(lambda: EndedTooEarlyError("client1", 1)),
 }

@@ -8,18 +8,15 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from concurrent.futures import Future
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 import roleml.essentials as rml
+from roleml import simulation
 from roleml.cli.main import main
-from roleml.hosting import session
-from roleml.hosting.foreground import when_all_returned
 from roleml.shared.output import NOBODY_READS
-from roleml.shared.yaml_files import load_yaml
 
 
 def run_folder(output: Path) -> Path:
@@ -91,12 +88,7 @@ def test_a_run_with_a_single_client_works(tmp_path: Path) -> None:
 
 def test_running_the_written_configuration_gives_the_same_result(run: Path) -> None:
     before = metrics(run)
-    profiles = load_yaml(str(run / "config.yaml"))["profiles"]
-    errors: Future[dict[str, BaseException]] = Future()
-    with session.running(
-        profiles, before_start=lambda actors: when_all_returned(actors["conductor"], errors.set_result)
-    ):
-        assert errors.result(timeout=200) == {}
+    simulation.run(simulation.Experiment.load(run / "config.yaml"))
     assert metrics(run) != before  # the file was written again
     assert without_seconds(metrics(run)) == without_seconds(before)
 

@@ -82,12 +82,16 @@ def write_application(folder, role):
     (folder / "app.yaml").write_text(json.dumps({"profiles": [{"name": "a", "roles": {"own": role}}]}))
 
 
-@pytest.mark.parametrize(("flags", "is_finished"), [([], False), (["--stop-timeout", "30"], True)])
-def test_handlers_get_that_time_at_the_end_of_a_run(tmp_path, monkeypatch, capsys, flags, is_finished):
+@pytest.mark.parametrize(
+    ("flags", "code"), [([], 0), (["--stop-timeout", "30"], 0), (["--stop-timeout", "5"], 1)]
+)
+def test_it_limits_the_wait_for_unfinished_work(tmp_path, monkeypatch, capsys, flags, code):
     monkeypatch.chdir(tmp_path)
     write_application(tmp_path, "uploads.Leaver")
-    assert main(["simulate", "app.yaml", "-q", "--clock", "virtual", *flags]) == 0
-    assert ("uploaded" in capsys.readouterr().out) is is_finished
+    assert main(["simulate", "app.yaml", "-q", "--clock", "virtual", *flags]) == code
+    printed = capsys.readouterr()
+    assert ("uploaded" in printed.out) is (code == 0)
+    assert ("it has waited 5 s for the task a/own.upload" in " ".join(printed.err.split())) is (code == 1)
 
 
 @pytest.mark.posix

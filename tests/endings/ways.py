@@ -111,7 +111,7 @@ class Stage(NamedTuple):
             "roles": {
                 "server": {"source": f"app.{source}"},
                 "board1": {"sink": self.sink()},
-                "board2": {"sink": self.sink()},
+                "board2": {"sink": "app.Sink"},
             },
             "relationships": {
                 "server": {"sink": ["board1/sink"]},

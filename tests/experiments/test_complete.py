@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from roleml.cli.main import main
-from roleml.experiments import unfinished
+from roleml.core.run_methods import RunTable
 from roleml.hosting import batch
 from roleml.hosting.console import Console
 from roleml.hosting.launch import Launch
@@ -116,10 +116,12 @@ class Endless(Server, rml.Runnable):
 
     def run(self):
         self.ended.wait(1)
+        Path("returned").touch()
 
     @rml.Task(expand=True)
     def linger(self, _):
-        self.ended.wait(1)
+        self.ended.wait(1.5)
+        Path("lingered").touch()
 
 class Stoppable(Endless):
     def stop(self):
@@ -128,6 +130,11 @@ class Stoppable(Endless):
 class Patient(Stoppable):
     def run(self):
         self.ended.wait()
+
+class FailingAtStop(Patient):
+    def run(self):
+        super().run()
+        raise ValueError("out of paint")
 
 class Failing(Server, rml.Runnable):
     def run(self):
@@ -183,7 +190,6 @@ def app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Application:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.setattr(sys, "stdin", io.StringIO())
-    monkeypatch.setattr(unfinished, "GRACE_S", 0.05)
     return Application()
 
 
@@ -214,7 +220,13 @@ def test_a_wait_for_a_run_that_may_be_endless_is_shown(
     app: Application, commands: dict[str, Any], capsys: pytest.CaptureFixture[str], monkeypatch: Any
 ) -> None:
     experiment = app.write("Patient", **commands)
-    monkeypatch.setattr(unfinished, "_pause", lambda _: sys.modules[app.module].Patient.ended.set())
+    await_runs = RunTable.await_runs
+
+    def end_and_await(runs):
+        sys.modules[app.module].Patient.ended.set()
+        return await_runs(runs)
+
+    monkeypatch.setattr(RunTable, "await_runs", end_and_await)
     run(experiment)
     told = "waiting for run() of server/server; Ctrl-C stops the run. If run() only returns at stop()"
     assert capsys.readouterr().err.count(told) == 1
@@ -239,16 +251,21 @@ def test_the_error_of_an_awaited_run_fails_the_run(
     assert "/client failed: ValueError: out of paint" in capsys.readouterr().err
 
 
-def test_the_error_of_a_run_also_counts_beside_commands(app: Application, monkeypatch: Any) -> None:
-    monkeypatch.setattr(unfinished, "GRACE_S", 30)
+def test_the_error_of_a_run_also_counts_beside_commands(app: Application) -> None:
     with pytest.raises(RunEndedError, match=r"run\(\) of server/server failed: ValueError: out of paint"):
         run(app.write("Failing", commands=WORK))
 
 
-def test_work_that_the_last_command_cuts_off_is_a_warning(app: Application) -> None:
-    first, second = run(app.write("Endless", commands=["forget"])).warnings
-    assert "before run() of server/server has returned" in first
-    assert "before the task server/server.linger has finished" in second
+def test_the_last_command_cuts_off_no_work(app: Application, where: list[str]) -> None:
+    app.write("Endless", commands=["forget"])
+    assert simulate(*where) == (0, "complete")
+    assert Path("returned").exists()
+    assert Path("lingered").exists()
+
+
+def test_a_run_that_fails_after_its_own_stop_fails_the_run(app: Application) -> None:
+    with pytest.raises(RunEndedError, match=r"run\(\) of server/server failed: ValueError: out of paint"):
+        run(app.write("FailingAtStop", commands=WORK))
 
 
 def test_a_role_with_its_own_stop_ends_with_the_last_command(app: Application) -> None:

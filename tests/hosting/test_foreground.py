@@ -6,21 +6,14 @@ import argparse
 import errno
 import os
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
 from roleml.hosting.batch import check_forms, recording_of
-from roleml.hosting.foreground import RunFailedError, describe, exit_code, telling, when_all_returned
+from roleml.hosting.foreground import RunFailedError, describe, exit_code, telling
 from roleml.hosting.launch import BROKER_VARIABLE, Launch, broker_chosen, chosen_broker
 from roleml.messaging.exceptions import DecodeError, MsgConnectionError
-from roleml.shared.interfaces import Runnable
 from roleml.shared.usage import CommandError
-
-
-class Runner(Runnable):
-    def run(self) -> None: ...
 
 
 @pytest.mark.parametrize(
@@ -32,7 +25,7 @@ class Runner(Runnable):
         (KeyboardInterrupt("x"), 130, "KeyboardInterrupt: x"),
         (OSError(errno.EIO, "broken", "f"), 1, "cannot use f: broken"),
         (OSError("plain"), 1, "OSError: plain"),
-        (RunFailedError({"x": KeyError(1)}), 1, "run() of role x failed: KeyError: 1"),
+        (RunFailedError("x", KeyError(1)), 1, "run() of role x failed: KeyError: 1"),
     ],
 )
 def test_each_kind_of_error_has_its_code_and_words(error: BaseException, code: int, text: str) -> None:
@@ -48,22 +41,6 @@ def test_a_command_prints_its_errors_but_leaves_those_of_its_user(capsys: pytest
     assert "program: error: away\n" in capsys.readouterr().err
     with pytest.raises(CommandError):
         command(argparse.Namespace(error=CommandError("wrong")))
-
-
-def test_the_end_is_told_once_after_the_last_of_the_first_runnable_roles() -> None:
-    listeners: list[Any] = []
-    told: list[Any] = []
-    actor: Any = SimpleNamespace(
-        roles={"a": Runner(), "b": Runner(), "c": object()}, when_returned=listeners.append
-    )
-    assert when_all_returned(actor, told.append) == 2
-    (returned,), error = listeners, KeyError()
-    returned("a", error)
-    returned("later", ValueError())
-    assert told == []
-    returned("b", None)
-    returned("b", None)
-    assert told == [{"a": error}]
 
 
 @pytest.mark.parametrize("before", [None, "embedded://before"])

@@ -13,11 +13,15 @@ from unittest.mock import Mock
 import pytest
 
 from roleml.cli.main import main
+from roleml.core.actor.last_steps import Closing, Look
 from roleml.hosting import processes as module
 from roleml.hosting.processes import explained
 from roleml.runs.run import Run
 from roleml.shared.interruptions import Interruption
 from roleml.shared.yaml_files import save_yaml
+
+RETURNED = "returned", ("main", None)
+IDLE = Look([], [], [], [], 0, "", {}, {})
 
 
 class System:
@@ -28,18 +32,28 @@ class System:
         self.alive: dict[str, Any] = {}
         self.events: list[Any] = []
         self.history: list[str] = []
-        self.runnables = {"a": 1, "b": 0}
+        self.runnables = {"a": {"main": False}, "b": {}}
         self.stop_code = 128 + signal.SIGTERM
 
     def call(self, name: str, function: Any, *, on_message: Any, on_end: Any, **_: Any) -> Any:
-        def send(word: str) -> None:
-            self.history.append(f"{word} {name} at {self.now:g}")
-            on_message(("started", self.runnables[name]))
+        def send(order: tuple[Any, ...]) -> None:
+            if order == ("start",):
+                self.history.append(f"start {name} at {self.now:g}")
+                on_message(("started", None))
+            elif order[0] == "open":
+                on_message(("opened", self.runnables[name]))
+            elif name in self.alive:
+                on_message(("stepped", {"look": IDLE, "close": Closing([])}[order[0]]))
 
+        def end(code: int) -> None:
+            process.exit_code = code
+            on_end(code)
+
+        process = SimpleNamespace(send=send, exit_code=None)
         self.launch = function.args[0]
-        self.alive[name] = on_message, on_end
+        self.alive[name] = on_message, end
         on_message(("built", 0))
-        return SimpleNamespace(send=send)
+        return process
 
     def wait_for(self, condition: Callable[[], object]) -> None:
         while not condition():
@@ -78,12 +92,13 @@ def batch(options: str = "") -> int:
 @pytest.mark.parametrize(
     ("events", "options", "code", "end"),
     [
-        ([("b", 0), ("a", ("done", 0)), ("a", 0)], "", 0, "stop  at 3"),
+        ([("b", 0), ("a", RETURNED), ("a", 0)], "", 0, "stop  at 3"),
         ([("b", 3), ("a", 2)], "", 3, "stop  at 2"),
         ([("a", -signal.SIGKILL), ("b", 0)], "", 137, "stop  at 2"),
-        ([("a", ("done", 0))], "--exit-when-done", 0, "stop ab at 1"),
-        ([("a", ("done", 2))], "--exit-when-done", 1, "stop ab at 1"),
+        ([("a", RETURNED)], "--exit-when-done", 0, "stop ab at 1"),
+        ([("a", ("returned", ("main", "ValueError")))], "--exit-when-done", 1, "stop ab at 1"),
         ([("a", 0)], "--exit-when-done", 0, "stop b at 1"),
+        ([("a", 3)], "--exit-when-done", 3, "stop b at 1"),
     ],
 )
 def test_a_batch_has_the_exit_code_of_its_first_failure(
@@ -96,7 +111,7 @@ def test_a_batch_has_the_exit_code_of_its_first_failure(
 def test_a_batch_without_a_runnable_role_cannot_be_done(
     system: System, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    system.runnables["a"] = 0
+    system.runnables["a"] = {}
     assert batch("--exit-when-done") == 2
     assert "no actor has a Runnable role" in capsys.readouterr().err
 
@@ -105,7 +120,7 @@ def test_a_batch_without_a_runnable_role_cannot_be_done(
 def test_an_actor_restarts_after_a_pause_from_its_checkpoint_but_not_in_a_stop(
     system: System, options: str, resume: bool | None, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    system.events, system.stop_code = [("a", 1), None, None, ("a", ("done", 0))], 4
+    system.events, system.stop_code = [("a", 1), None, None, ("a", RETURNED)], 4
     assert batch(f"--restart always --exit-when-done --stop-timeout 5 {options}") == 4
     assert system.history[2:] == ["start a at 2", "stop ba at 4"]
     assert (system.launch.config.get("resume"), system.launch.stop_timeout_s) == (resume, 4)
@@ -147,5 +162,5 @@ def test_a_signal_does_not_break_off_the_stop_of_a_batch(system: System) -> None
         signal.raise_signal(signal.SIGTERM)
         System.stop(system, report=report)
 
-    system.events, system.stop = [("a", ("done", 0))], stop
+    system.events, system.stop = [("a", RETURNED)], stop
     assert (batch("--exit-when-done"), system.alive) == (143, {})

@@ -199,8 +199,19 @@ def test_a_crashed_actor_with_its_own_roles_returns(folder: Path, capsys: pytest
     assert str(TOLD_OF_A_NEW_PROCESS) in capsys.readouterr().out
 
 
+def test_a_run_fails_if_its_only_actor_never_returns(folder: Path) -> None:
+    with pytest.raises(RunEndedError, match=r"no run\(\) has returned: the actor of c/patient is gone"):
+        run(experiment(folder, ALONE))
+
+
+class Brief(rml.Role, rml.Runnable):
+    def run(self):
+        pass
+
+
 def test_the_run_does_not_wait_for_an_actor_that_never_returns(folder: Path) -> None:
-    assert run(experiment(folder, ALONE)).actors == 1
+    both = ALONE.replace("profiles: [", "profiles: [{name: d, roles: {brief: {class: MODULE.Brief}}}, ")
+    assert run(experiment(folder, both)).actors == 2
 
 
 class Buffer(rml.Role, rml.Runnable):
@@ -273,4 +284,5 @@ def test_a_restarted_actor_logs_its_failures(folder: Path, capsys: pytest.Captur
 
 def test_devices_in_workers_can_crash(folder: Path) -> None:
     both = ALONE.replace("profiles: [", "profiles: [{name: d, roles: {patient: {class: MODULE.Patient}}}, ")
-    assert run(experiment(folder, both.replace("{c:", "{'[cd]':")), workers=2).actors == 2
+    with pytest.raises(RunEndedError, match="c/patient, d/patient is gone"):
+        run(experiment(folder, both.replace("{c:", "{'[cd]':")), workers=2)

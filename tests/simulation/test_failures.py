@@ -12,7 +12,6 @@ from roleml.cli.main import main
 from roleml.runs.run import Run
 from roleml.shared.yaml_files import save_yaml
 from roleml.simulation import Experiment, RunEndedError, run
-from tests.actors import DEADLINE_S
 from tests.imports import ROOT
 
 ROLES = "tests.simulation.failing_roles"
@@ -48,18 +47,18 @@ def boss(plan):
 
 
 def test_a_failed_event_handler_is_named_and_fails_only_a_strict_run():
-    outcome = run(audit())
+    outcome = run(audit(), strict=False)
     (failure,) = outcome.failures
     assert failure.startswith(OVERDRAWN)
     assert "failing_roles.py, line" in failure
     assert f"failure: {OVERDRAWN}" in outcome.summary()
     with pytest.raises(RunEndedError, match=OVERDRAWN):
-        run(audit(), strict=True, record=Path("strict"))
+        run(audit(), record=Path("strict"))
     assert Run.read(Path("strict")).state == "failed"
 
 
 def test_a_failed_member_handler_is_named():
-    (failure,) = run(write(actor("w", "Worker"), actor("g", "Greeter", worker="w"))).failures
+    (failure,) = run(write(actor("w", "Worker"), actor("g", "Greeter", worker="w")), strict=False).failures
     assert failure.startswith("g/main.greet failed on w/main.joined: CancelledError")
 
 
@@ -67,8 +66,7 @@ def test_a_failed_member_handler_is_named():
 def test_failures_in_workers_are_named():
     auditors = [actor(name, "ConfirmingAuditor", bank="branch") for name in ("a1", "a2")]
     branch = actor("branch", "PatientBank", first="a1", second="a2")
-    branch["wait_for_members_s"] = DEADLINE_S  # an auditor that starts later would miss the events
-    outcome = run(write(*auditors, branch), workers=2)
+    outcome = run(write(*auditors, branch), workers=2, strict=False)
     assert sorted(text.partition(" ")[0] for text in outcome.failures) == ["a1/main.check", "a2/main.check"]
 
 
@@ -86,10 +84,10 @@ def test_each_way_to_miss_the_failure_of_a_task_is_found():
     actors = []
     for plan in (*missed, "read", "cancel", "cancel_unreachable"):
         actors += [actor(f"{plan}-w", "Worker"), actor(plan, "Boss", {"plan": plan}, worker=f"{plan}-w")]
-    failures = run(write(*actors, clock="virtual")).failures
+    failures = run(write(*actors, clock="virtual"), strict=False).failures
     assert len(failures) == len(missed), failures
     assert all(any(text in failure for failure in failures) for text in missed.values()), failures
-    (failure,) = run(write(actor("w", "Worker"), boss("leave"), clock="virtual")).failures
+    (failure,) = run(write(actor("w", "Worker"), boss("leave"), clock="virtual"), strict=False).failures
     assert failure.startswith(UNREAD)
 
 
@@ -97,17 +95,18 @@ def test_each_way_to_miss_the_failure_of_a_task_is_found():
 @pytest.mark.parametrize(
     ("plan", "last", "devices", "count"),
     [
-        ("relay", "z", {"z": {"running": [[0, 1]]}}, 0),
-        ("relay", "z", {"w": {"running": [[0, 1]]}}, 0),
+        ("relay", "z", {"z": {"running": [[0, 1]]}}, 1),
+        ("relay", "z", {"w": {"running": [[0, 1]]}}, 1),
         ("relay_and_leave", "z", {}, 0),
         ("relay", "nobody", {}, 1),
     ],
     ids=["a crash behind two calls", "a crash of the callee", "the end of the run", "a wrong name"],
 )
-def test_an_unreachable_role_counts_unless_the_simulation_is_the_cause(plan, last, devices, count):
+def test_an_unread_task_that_cannot_reach_a_role_counts_whatever_the_cause(plan, last, devices, count):
     chain = [actor("w", "Worker", next="y"), actor("y", "Worker", last=last), actor("z", "Worker")]
-    failures = run(write(*chain, boss(plan), clock="virtual", devices=devices)).failures
+    failures = run(write(*chain, boss(plan), clock="virtual", devices=devices), strict=False).failures
     assert len(failures) == count, failures
+    assert all(("stored_tasks" in text) == bool(devices) for text in failures)
 
 
 @pytest.mark.posix
@@ -115,7 +114,7 @@ def test_a_failure_before_a_crash_is_kept():
     devices = {"office": {"running": [[0, 1], [1.5, None]]}}
     actors = [actor("office", "Auditor", bank="branch"), actor("branch", "RunningBank")]
     experiment = write(*actors, actor("w", "Worker"), boss("cancel"), clock="virtual", devices=devices)
-    (failure,) = run(experiment).failures
+    (failure,) = run(experiment, strict=False).failures
     assert failure.startswith(OVERDRAWN)
 
 
@@ -124,11 +123,11 @@ def test_a_base_exception_in_run_fails_the_run():
         run(write(actor("w", "Worker"), boss("poll")))
 
 
-def test_simulate_fails_only_with_strict(capsys):
+def test_simulate_fails_unless_it_is_not_strict(capsys):
     audit()
-    assert main(["simulate", "app.yaml", "--json"]) == 0
+    assert main(["simulate", "app.yaml", "--json", "--no-strict"]) == 0
     assert json.loads(capsys.readouterr().out.splitlines()[-1])["failures"][0].startswith(OVERDRAWN)
-    assert main(["simulate", "app.yaml", "--strict"]) == 1
+    assert main(["simulate", "app.yaml"]) == 1
     assert OVERDRAWN in " ".join(capsys.readouterr().err.split())
 
 
@@ -150,16 +149,17 @@ def test_a_strict_run_in_processes_fails(broker_url, capsys):
 def test_a_sweep_withholds_its_verdict_and_strict_fails_complete_runs(capsys):
     audit(clock="virtual")
     for _ in ("new", "complete"):
-        assert main(["sweep", "app.yaml"]) == 0
+        assert main(["sweep", "app.yaml", "--no-strict"]) == 0
         out = capsys.readouterr().out
         assert OVERDRAWN in out
-        assert "a handler failed in 1 of 1 run;" in out
+        assert "a handler failed in 1 of 1 run, which --no-strict allows" in out
+        assert re.search(r"roleml simulate \S+config\.yaml --no-strict", out)
         assert "1 run had a failed handler like" in out
         assert "no fault" not in out
-    assert main(["sweep", "app.yaml", "--strict"]) == 1
+    assert main(["sweep", "app.yaml"]) == 1
     out = capsys.readouterr().out
     assert OVERDRAWN in out
-    assert re.search(r"roleml simulate \S+config\.yaml --strict", out)
+    assert re.search(r"roleml simulate \S+config\.yaml\n", out)
 
 
 def test_the_console_names_the_actor_and_the_files_do_not(capsys):

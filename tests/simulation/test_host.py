@@ -129,7 +129,7 @@ def test_a_worker_answers_each_call_with_its_value_or_error_until_it_is_stopped(
         (1, set(), None),
         2,
         None,
-        (3, ([], host.warnings(), None), None),
+        (3, ([], host.warnings()), None),
     )
     assert isinstance(error, TypeError)
     assert vars(error)["remote_traceback"].startswith("Traceback")

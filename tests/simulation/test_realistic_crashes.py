@@ -245,17 +245,22 @@ def test_a_strict_run_with_the_real_clock_does_not_wait_for_the_others():
         run(experiment(script("w", "fails"), script("learner", "hangs"), clock="real"), strict=True)
 
 
-def test_the_others_finish_after_a_failure_which_is_shown_immediately(capsys):
+def test_a_failed_run_method_ends_the_run_immediately():
     with pytest.raises(RunEndedError, match="w/w failed: ValueError: no such environment"):
         run(experiment(script("w", "fails"), script("learner", "ticks")))
+    assert "tick 5" not in diary()
+
+
+def test_without_strictness_the_others_finish_after_a_failure_which_is_shown_immediately(capsys):
+    with pytest.raises(RunEndedError, match="w/w failed: ValueError: no such environment"):
+        run(experiment(script("w", "fails"), script("learner", "ticks")), strict=False)
     assert diary()[-1] == "tick 5"
-    (line,) = [each for each in capsys.readouterr().out.splitlines() if "waits for the other roles" in each]
+    (line,) = [each for each in capsys.readouterr().out.splitlines() if "run() of w/w failed" in each]
     assert "00:00:01" in line
-    assert "w/w has failed with ValueError: no such environment" in line
 
 
 def test_a_deadlock_names_the_failure_before_it():
     with pytest.raises(
         DeadlockError, match=r"earlier, run\(\) of w/w failed: ValueError: no such environment"
     ):
-        run(experiment(script("w", "fails"), script("learner", "hangs")))
+        run(experiment(script("w", "fails"), script("learner", "hangs")), strict=False)

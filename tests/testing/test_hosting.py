@@ -213,7 +213,8 @@ def test_an_endless_task_is_cancelled(monkeypatch, caplog):
     with hosted(Poller()) as poller:
         task = poller.call_task("poll")
     assert isinstance(task.exception(), rml.TaskCancelledError)
-    assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
+    (warning,) = [each for each in caplog.records if each.levelno >= logging.WARNING]
+    assert "it has waited 0.1 s for the task host/poller.poll" in warning.getMessage()
 
 
 def test_a_task_may_end_after_the_stop(monkeypatch):
