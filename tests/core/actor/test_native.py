@@ -113,7 +113,6 @@ ROWS: list[tuple[str, str, dict[str, Any]]] = [
     ("service", "reload-modules", {}),
     ("service", "get-sent", {}),
     ("service", "get-warnings", {}),
-    ("service", "get-failures", {}),
 ]
 
 
