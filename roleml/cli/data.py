@@ -49,15 +49,13 @@ def register(commands: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Describe the data, and return the exit code."""
     try:
-        from roleml.library.data.common.schema import Schema
         from roleml.library.data.description import aligned, plot
 
         found, others = _read(arguments.sources, given_flags(arguments, _options()))
         if arguments.json:
             if not found:
                 raise CommandError("--json needs datasets with the constructor data, table or images")
-            schema = Schema.merged(data.schema.to_dict() for data in found)
-            print(strict_json(schema.to_dict(), indent=1, whole=True))
+            print(strict_json(_common_schema(found), indent=1, whole=True))
             return 0
     except (OSError, ValueError, TypeError, ImportError) as error:
         if is_disk_full(error):
@@ -75,6 +73,20 @@ def run(arguments: argparse.Namespace) -> int:
     text = "\n\n".join("\n".join(lines) for lines in [*blocks, table(others)] if lines)
     print(printable(text, indent="").encode(encoding, "backslashreplace").decode(encoding))
     return 0
+
+
+def _common_schema(found: list[Data]) -> dict[str, Any]:
+    """Return the option `schema` for these data. Raise CommandError if outliers would set a scale."""
+    from roleml.library.data.common.positive_class import with_positive_last
+    from roleml.library.data.common.schema import Schema
+    from roleml.library.data.divided_data import count_classes, describe_outliers, has_open_class_order
+
+    for message in filter(None, map(describe_outliers, found)):
+        raise CommandError(message)
+    schema = Schema.merged(data.schema.to_dict() for data in found).to_dict()
+    if len(found) == 1 and has_open_class_order(found[0]):  # the roles of a configuration keep their order
+        schema["classes"] = with_positive_last(schema["classes"], count_classes(found[0]))
+    return schema
 
 
 def _options() -> Any:

@@ -159,7 +159,7 @@ class TrainKeywords(TypedDict, total=False):
     task: Literal["classification", "regression", "multilabel", "text"] | None
     """classification, regression, multilabel or text."""
     classes: Sequence[Any] | Array | None
-    """the names of all classes, in the order of their numbers."""
+    """the names of all classes, in the order of their numbers; of two, the last is positive."""
     by: Any
     """the column, array or key of an .npz file that assigns each sample to a client, or 'folder' or
     'file'."""
@@ -312,7 +312,7 @@ class StatisticsKeywords(TypedDict, total=False):
     task: Literal["classification", "regression", "multilabel", "text"] | None
     """classification, regression, multilabel or text."""
     classes: Sequence[Any] | Array | None
-    """the names of all classes, in the order of their numbers."""
+    """the names of all classes, in the order of their numbers; of two, the last is positive."""
     by: Any
     """the column, array or key of an .npz file that assigns each sample to a client, or 'folder' or
     'file'."""

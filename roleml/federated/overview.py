@@ -36,6 +36,7 @@ from roleml.library.architectures.serverless import Serverless
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.baseline import absent_classes, baseline_of, rare_classes
+from roleml.library.data.common.positive_class import positive_class_note
 from roleml.library.data.common.shown_warnings import not_warning
 from roleml.library.data.common.strings import some
 from roleml.library.data.data import Data
@@ -242,6 +243,9 @@ class Overview:
         yield label, first_text
         yield from other_lines
         yield from (("note", note) for note in task_notes(plan))
+        has_classes = plan.schema.task == "classification" and not plan.is_study
+        if has_classes and (note := positive_class_note(plan.schema.classes)):
+            yield "note", note
         if plan.options.of == "records":
             yield from (("note", note) for note in plan.data.source.notes_for_records())
 

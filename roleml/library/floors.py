@@ -73,6 +73,8 @@ class Floors:
     is_hub: bool = False
     #: only at the hub: false if the run's sites have `verify_keys: false`
     sites_verify_keys: bool = True
+    #: only at the hub: true if outliers at a site fail the run
+    stops_at_outliers: bool = False
     #: the splits other than "train" on which a handwritten run trains
     training_splits: list[str] = field(default_factory=list)
     #: only at a site that has made its own signing key: the site of each actor of a handwritten run

@@ -12,7 +12,7 @@ from roleml.cli.main import main, parser
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
 from roleml.library.data.common.options import DataOptions
-from roleml.library.data.tables.outliers import outlier_warning
+from roleml.library.data.tables.outliers import outlier_message
 from roleml.shared.yaml_files import save_yaml
 
 pytestmark = pytest.mark.extra
@@ -220,8 +220,8 @@ def test_rows_is_not_taken_for_a_filter(capsys: pytest.CaptureFixture[str]) -> N
     assert "cannot filter rows" in usage_error(capsys, "predict", "last", "meter.csv", "--where", "a>5")
 
 
-def test_the_warning_about_outliers_names_the_flag_of_valid_ranges() -> None:
-    assert "--valid-ranges" in outlier_warning(["load"])
+def test_the_message_about_outliers_names_the_flag_of_valid_ranges() -> None:
+    assert "--valid-ranges" in outlier_message(["load"])
 
 
 @pytest.mark.parametrize("name", ["where", "filter", "query", "row_filter"])

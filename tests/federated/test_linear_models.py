@@ -11,7 +11,6 @@ from sklearn.linear_model import LinearRegression, LogisticRegression, Ridge
 from sklearn.metrics import log_loss
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
-from sklearn.utils.class_weight import compute_class_weight
 
 from roleml import federated
 from roleml.runs.folder import CONFIG
@@ -122,10 +121,3 @@ def test_the_clients_of_a_private_run_get_no_exact_statistics_of_the_others() ->
 def test_rare_pixels_do_not_crowd_the_others_out_of_small_updates() -> None:
     run = federated.train(LogisticRegression(), "digits", clients=6, rounds=6, updates="top-k", quiet=True)
     assert run.result["test_accuracy"] > 0.7
-
-
-@pytest.mark.parametrize(("sites", "warns"), [(SKEWED, True), (SIMILAR, False)])
-def test_balanced_weights_of_clients_that_differ_get_a_warning(sites: Any, warns: bool, caplog: Any) -> None:
-    train(LogisticRegression(class_weight="balanced"), sites, rounds=1)
-    healthy, ill = compute_class_weight("balanced", classes=np.arange(2), y=pooled(sites)[1])
-    assert (f"class_weight={{0: {healthy:.3g}, 1: {ill:.3g}}}" in caplog.text) == warns

@@ -163,8 +163,10 @@ def test_a_model_that_is_not_the_fit_on_all_rows_says_why(model: Any, options: A
     assert [kind for kind in found if kind != "worse-than-baseline"] == expected
 
 
-def test_classes_that_each_client_balances_get_a_caveat() -> None:
-    assert "balanced-by-client" in kinds(train(LogisticRegression(class_weight="balanced"), SMALL, rounds=1))
+def test_classes_that_all_clients_balance_together_get_no_caveat() -> None:
+    assert "balanced-by-client" not in kinds(
+        train(LogisticRegression(class_weight="balanced"), SMALL, rounds=1)
+    )
 
 
 @pytest.mark.parametrize(("mode", "expected"), [("min", ["first-round-chosen"]), ("max", [])])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
+from roleml import federated
 from tests.hub.world import write
 from tests.programs import run_program
 from tests.released.releases import LAST_RELEASE
@@ -31,3 +32,27 @@ def test_it_keeps_its_complete_runs(tmp_path, package_of, options):
 
     assert sweep("1", LAST_RELEASE) == sweep("2", None)
     assert "calibrate" not in (tmp_path / "swept/seed=1/config.yaml").read_text()
+
+
+@pytest.mark.long
+@pytest.mark.extra
+@pytest.mark.parametrize(
+    "model",
+    [
+        {"model": "mlp"},
+        {"model": "trees"},
+        {"model": "sklearn.linear_model.LogisticRegression", "model_args": {"class_weight": "balanced"}},
+    ],
+    ids=["mlp", "trees", "balanced"],
+)
+def test_it_keeps_its_class_order_its_weights_and_its_outliers(tmp_path, package_of, model):
+    heat = [65535, *np.random.default_rng(0).random(299)]
+    rows = "".join(f"{value},{'well' if row % 5 else 'ill'}\n" for row, value in enumerate(heat))
+    (tmp_path / "rows.csv").write_text("heat,state\n" + rows)
+    write(tmp_path / "run.yaml", {"federated": {"data": "rows.csv", "clients": 2, "rounds": 1, **model}})
+    for seeds, version in (("1", LAST_RELEASE), ("2", None)):
+        words = ("roleml", "sweep", "run.yaml", "--seeds", seeds, "-o", "swept")
+        code, said = run_program(tmp_path, *words, PYTHONPATH=package_of(version))
+        assert code == 0, said
+    assert federated.load(tmp_path / "swept/seed=1").classes == ["ill", "well"]
+    assert "class_weights" not in (tmp_path / "swept/seed=1/config.yaml").read_text()

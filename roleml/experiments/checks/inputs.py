@@ -11,7 +11,7 @@ from roleml.library.data.common.options import DataOptions, column_options, list
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.strings import key_of, some, without
 from roleml.library.data.data import Data
-from roleml.library.data.divided_data import outlier_warnings
+from roleml.library.data.divided_data import describe_outliers
 from roleml.library.data.in_python.item_sources import ItemSource
 from roleml.library.data.series_data import SeriesData
 from roleml.library.data.tables.renaming import UNKNOWN_COLUMNS
@@ -26,7 +26,8 @@ _CHECKED_BY_READERS = ("group", "time_column")
 def input_warnings(plan: Plan, data: Data | None) -> list[str]:
     """Return a warning with a remedy for each way in which a run may use its data against expectation.
 
-    `data` is None if only real sites have them. Raise ValueError if `scale_pixels` cannot be honoured.
+    `data` is None if only real sites have them. Raise ValueError if `scale_pixels` cannot be honoured,
+    or if a new training has outliers.
     """
     warnings = [*_time_warnings(plan, data), *_range_warnings(plan, data)]
     if data is None:
@@ -39,7 +40,7 @@ def input_warnings(plan: Plan, data: Data | None) -> list[str]:
     else:
         warnings += _unused_column_warnings(table, data.options)
         if not plan.uses_columns:  # trees and statistics scale nothing
-            warnings += outlier_warnings(data)
+            warnings += _check_outliers(plan, data)
     if not plan.options.test_only:
         warnings += _idle_client_warnings(data)
         if "batch_size" not in plan.given:
@@ -49,6 +50,15 @@ def input_warnings(plan: Plan, data: Data | None) -> list[str]:
     warnings += _stacking_warnings(plan, data)
     hidden_labels = hidden_labels_warning(plan, data)
     return [*warnings, hidden_labels] if hidden_labels else warnings
+
+
+def _check_outliers(plan: Plan, data: Data) -> list[str]:
+    """Raise ValueError if a new training has outliers. A test, and work that has begun, get a warning."""
+    message = describe_outliers(data)
+    has_begun = not plan.stored.is_new or plan.stored.classes_of_sweep is not None
+    if message and not (has_begun or plan.options.test_only):
+        raise ValueError(message)
+    return [message] if message else []
 
 
 def hidden_labels_warning(plan: Plan, data: Data) -> str | None:

@@ -66,6 +66,7 @@ def _invented_schemas(options: Mapping[str, Any], task: str) -> Iterator[Schema]
             schema = replace(
                 schema, classes=list(map(name_of, listed(options.get("classes")) or range(size)))
             )
+            schema = replace(schema, class_counts=(1,) * len(schema.classes))
         if options.get("reader"):  # it may also return images or texts
             yield from (replace(schema, shape=shape) for shape in ((size,), (3, 32, 32), ()))
         else:

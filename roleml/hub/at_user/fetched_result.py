@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from roleml.hub.at_user.downloads import without_round
 from roleml.hub.common.status_text import describe_classes, plain_error
 from roleml.hub.site_rules.rules import ANY
+from roleml.library.data.common.positive_class import positive_class_note
 from roleml.runs.notes import Line
 from roleml.runs.options import OPTIONS
 from roleml.runs.pages.charts import number
@@ -41,6 +42,8 @@ def summary_lines(run: Run) -> Iterator[Line]:
     model = value_at(run.description and run.description.details, OPTIONS, "model")
     if model == "trees" and result.classes and not result.by_client:  # no study has printed their classes
         yield "note", describe_classes(result.classes)
+        if note := positive_class_note(result.classes):
+            yield "note", note
     yield from data_set_lines(result.sites)
     if result.fleet is not None and result.fleet.data_sets:
         yield "data", _describe_data_sets(result.fleet.data_sets)

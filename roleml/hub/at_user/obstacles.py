@@ -30,6 +30,7 @@ _OPTIONS = (
 _ANY_SCHEMA = {
     "task": "classification",
     "classes": ["no", "yes"],
+    "class_counts": [1, 1],
     "target": ["y"],
     "inputs": [{"name": "x", "kind": "number", "mean": 0.0, "std": 1.0}],
     "shape": [1],

@@ -11,11 +11,13 @@ from roleml.experiments.short_form.choices.options import STUDY
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.common.options import DIVISION, listed
+from roleml.library.data.common.positive_class import with_positive_last
 from roleml.library.data.common.schema import Input, Schema
 from roleml.library.data.common.strings import key_of, name_of, some
 from roleml.library.data.common.time_steps import canonical_step
 from roleml.library.data.series.schemas import series_schema
-from roleml.library.data.tables.outliers import has_inflated_deviation, outlier_warning
+from roleml.library.data.splits.targets import positions
+from roleml.library.data.tables.outliers import has_inflated_deviation, outlier_message
 from roleml.library.data.tables.valid_ranges import range_of
 from roleml.runs.config_reader import find_step, steps_in
 from roleml.runs.statistics.text import describe_omitted_sites
@@ -117,7 +119,7 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
     `notes` gets the caveats and warnings about the columns, categories and classes that the schema lacks.
 
     Raises:
-        CommandError: the study lacks a column or the classes.
+        CommandError: the study lacks a column or the classes, or a column has outliers.
     """
     options = without_empty(options)
     for omitted in describe_omitted_sites(study):
@@ -166,7 +168,7 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
         inputs += map(_forecast_target, targets)
     if not inputs:
         raise CommandError(f"the study has no column from which to predict; check 'columns', or {OWN_SCHEMA}")
-    _warn_of_outliers([*(columns[key_of(each.name)] for each in inputs), *targets], options, notes)
+    _refuse_outliers([*(columns[key_of(each.name)] for each in inputs), *targets], options)
     if not has_labels:
         return with_series_options(Schema("regression", inputs=inputs), options).to_dict()
     of_rows = Schema(
@@ -179,8 +181,8 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
     return with_series_options(of_rows, options).to_dict()
 
 
-def _warn_of_outliers(columns: list[Options], options: Options, notes: ShownNotes) -> None:
-    """Name the columns whose scale a few values have set. Only the published totals of all sites count."""
+def _refuse_outliers(columns: list[Options], options: Options) -> None:
+    """Raise CommandError if a few values have set a scale. Only the published totals of all sites count."""
     names = [
         column["name"]
         for column in columns
@@ -189,7 +191,7 @@ def _warn_of_outliers(columns: list[Options], options: Options, notes: ShownNote
         and has_inflated_deviation(column.get("all", {}))
     ]
     if names:
-        notes.say(f"warning: {outlier_warning(sorted(set(names)))}")
+        raise CommandError(outlier_message(sorted(set(names))))
 
 
 def _dates_without_use(columns: Options, options: Options) -> list[str]:
@@ -247,6 +249,9 @@ def _target_fields(targets: list[Any], options: Options, min_count: int, notes: 
         classes = sorted(first["categories"])
         if all(each.removeprefix("-").isdecimal() for each in classes):
             classes.sort(key=int)
+        counts = dict(zip(first["categories"], first["all"].get("counts", ()), strict=False))
+        hidden_rows = first["all"].get("count", 0) - sum(filter(None, counts.values()))
+        classes = with_positive_last(classes, [counts.get(name) or hidden_rows for name in classes])
         if "classes" in options:
             classes = list(map(name_of, options["classes"]))
         elif len(classes) < 2:
@@ -258,7 +263,7 @@ def _target_fields(targets: list[Any], options: Options, min_count: int, notes: 
             notes.say(
                 f"warning: {first['name']!r} may have rare classes besides {some(classes)}; set 'classes'"
             )
-        return {"task": "classification", "classes": classes}
+        return {"task": "classification", "classes": classes, "class_counts": _in_order(counts, classes)}
     if len(targets) > 1 and task is None:
         raise CommandError(
             "a study cannot tell what several targets mean; write 'task: regression' or multilabel"
@@ -269,6 +274,13 @@ def _target_fields(targets: list[Any], options: Options, min_count: int, notes: 
         raise CommandError(f"the study has no numbers of {each['name']!r}; check 'target' and 'task'")
     means, deviations = zip(*map(_mean_and_deviation, targets), strict=True)
     return {"task": "regression", "target_mean": list(means), "target_std": list(deviations)}
+
+
+def _in_order(counts: Mapping[str, int | None], classes: list[str]) -> tuple[int, ...]:
+    """Return a study's count of each class, or `()` if it does not show them all."""
+    found = dict(zip(positions(list(counts), classes).tolist(), counts.values(), strict=True))
+    ordered = tuple(round(found.get(place) or 0) for place in range(len(classes)))
+    return ordered if all(count > 0 for count in ordered) else ()
 
 
 def _has_hidden_categories(column: Options) -> bool:

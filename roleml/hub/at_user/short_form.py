@@ -17,6 +17,7 @@ from roleml.experiments.short_form.choices.options import form_of
 from roleml.experiments.short_form.earlier.sample_format import SampleFormat
 from roleml.experiments.short_form.expansion import planning
 from roleml.experiments.short_form.looking.batch_format import adapt_data_to_model
+from roleml.experiments.short_form.looking.class_order import with_positive_class
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.experiments.short_form.looking.sample_look import format_of_sample, format_of_stored_model
 from roleml.experiments.short_form.looking.tested_model import tested_model
@@ -238,7 +239,7 @@ def _find_format(plan: Plan, sample: Any) -> tuple[SampleFormat, Data | None]:
             )
             raise option_error("start_from", text) from error
         return stored, None
-    local = adapt_data_to_model(local)
+    local = with_positive_class(adapt_data_to_model(local))
     for warning in local.warnings:
         logger.warning("%s", warning)
     return format_of_sample(local), local.data

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from itertools import combinations
+from typing import Literal
 
 from roleml.core.logs import warn_once
 from roleml.library.analytics.search import find_categories
 from roleml.library.analytics.server import TableServer
 from roleml.library.analytics.table import by_name, common_kinds, lacking
 from roleml.library.data.common.strings import is_code
+from roleml.library.data.splits.targets import positions
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.problem import Problem
 from roleml.shared.errors import option_error
 
+#: two classes with the positive one last, or "auto" for `with_positive_last`
+ClassOrder = Sequence[str] | Literal["auto"]
 
-def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Problem:
+
+def agree(server: TableServer, options: TreeOptions, *, directly: bool, order: ClassOrder = ()) -> Problem:
     """Return the problem of the server's members. `directly` asks each one for its categories, in one call.
 
     Raises:
@@ -65,7 +71,10 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Probl
     for name in inputs:
         if clients := lacking(tables, name):
             warn_once(server.logger, f"the column {name!r} is treated as missing at {', '.join(clients)}")
-    return Problem(inputs, categories, target, classes).with_base(train, options.scale_pos_weight)
+    if order != "auto" and positions(classes, order).tolist() == [1, 0]:
+        classes.reverse()
+    problem = Problem(inputs, categories, target, classes)
+    return problem.with_base(train, options.scale_pos_weight, orders_classes=order == "auto")
 
 
 def check_columns(server: TableServer, problem: Problem) -> None:

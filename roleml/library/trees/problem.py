@@ -8,6 +8,7 @@ import numpy as np
 
 from roleml.library.analytics.integers import MOMENTS, Array, Ask, Moments, moments
 from roleml.library.analytics.search import Columns
+from roleml.library.data.common.positive_class import with_positive_last
 from roleml.library.trees.growth import Cuts, find_cuts
 from roleml.library.trees.options import TreeOptions
 
@@ -60,17 +61,23 @@ class Problem:
         y = self.y(columns)
         return np.bincount(y, minlength=len(self.classes)) if self.classes else moments(y)
 
-    def with_base(self, ask: Ask, positive_weight: float) -> Problem:
-        """Return this problem with the constant prediction from which XGBoost starts."""
+    def with_base(self, ask: Ask, positive_weight: float, *, orders_classes: bool = False) -> Problem:
+        """Return this problem with the constant prediction from which XGBoost starts.
+
+        With `orders_classes`, the counts of the classes also decide which of two is positive.
+        """
         row = ask("target", len(self.classes) or MOMENTS, problem=vars(self))
         if not self.classes:
             _, mean, variance = Moments.of(row)
             return replace(self, base=[mean], scale=variance**0.5 or 1.0)
+        classes = with_positive_last(self.classes, row.tolist()) if orders_classes else self.classes
+        if classes != self.classes:
+            row = row[::-1]
         logs = np.log(np.maximum(row, 0.5))
         base = logs - logs.mean() if self.outputs > 1 else np.diff(logs)
         if positive_weight != 1:  # XGBoost then makes one step of Newton's method from 0
             base = 2 * np.tanh((base + np.log(positive_weight)) / 2)
-        return replace(self, base=base.tolist())
+        return replace(self, classes=classes, base=base.tolist())
 
     def with_leaves_of(self, rows: int, options: TreeOptions) -> TreeOptions:
         """Return options with which each leaf has so many rows: fewer cannot reach `min_child_weight`."""

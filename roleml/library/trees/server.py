@@ -17,6 +17,7 @@ from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
 from roleml.library.analytics.integers import Array, unpack
 from roleml.library.analytics.server import TableServer
+from roleml.library.data.common.positive_class import positive_class_note
 from roleml.library.recorder.entries import untested_values
 from roleml.library.rounds.metrics import mode_of, of_part
 from roleml.library.rounds.results.stopping import Best, Goal, Progress
@@ -50,6 +51,7 @@ class TreeServer(TableServer):
         scores: Sequence[str] = (),
         patience: int | None = None,
         seed: int = 0,
+        classes: Sequence[str] | Literal["auto"] = (),
         **options: Any,
     ) -> None:
         """
@@ -63,6 +65,8 @@ class TreeServer(TableServer):
             scores: further metrics, such as `auc`.
             patience: stop after this many rounds without a better `metric`.
             seed: the seed for samples of rows and columns.
+            classes: the order of two classes, with the positive one last. `auto` makes a rare class positive,
+                except among labels such as 0 and 1, or no and yes. By default, the classes are sorted.
             options: see `TableServer`.
         """
         super().__init__(**options)
@@ -81,6 +85,7 @@ class TreeServer(TableServer):
             raise option_error("rounds", f"is {rounds}; write at least 1")
         if mode_of(self.metric) is None:
             raise option_error("metric", f"is {metric!r}; write one such as loss, accuracy, auc or mae")
+        self._class_order = classes
         self.goal = Goal(self.metric, patience)
         self.waits = self.bagging and self.deadline_s is not None
         #: the `params` of the best round are its number of trees
@@ -148,7 +153,9 @@ class TreeServer(TableServer):
         return {**of_part("validation", best.metrics), "round": best.round}
 
     def _begin(self) -> None:
-        problem = agree(self, self.options, directly=self.bagging)
+        problem = agree(self, self.options, directly=self.bagging, order=self._class_order)
+        if self._class_order == "auto" and (note := positive_class_note(problem.classes)):
+            self.logger.info("%s", note)
         self.check_scores(classes=bool(problem.classes))
         self._cuts = (
             [] if self.bagging else problem.cuts(partial(self.total, part="train"), self.options.max_bin)

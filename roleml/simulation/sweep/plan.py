@@ -35,6 +35,7 @@ from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_ru
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum, with_moved_paths
 from roleml.runs.json_values import plain
 from roleml.runs.lock import locked
+from roleml.runs.notes import RunNotes
 from roleml.runs.options import IN_SWEEP, OPTIONS
 from roleml.runs.run import Run, has_first_guesses, set_aside
 from roleml.runs.settings import SettingError, replaced, settings
@@ -155,14 +156,18 @@ def with_guesses_of_earlier_runs(experiment: Experiment, folder: Path) -> Experi
 
     New runs in the sweep's `folder` are then comparable with its complete ones.
     """
-    for outcome in sorted(folder.glob(f"*seed=*/{OUTCOME}")):
-        own = outcome.parent
-        is_in_sweep = exists(own / RUN) and not _REPLACED.search(own.name)
-        if is_in_sweep and has_first_guesses(Run.read(own).settings):
-            return experiment.with_decisions(FIRST_SWEEP)
-        if is_in_sweep and experiment.short and lacks_detector_defaults(Run.read(own).settings):
-            return experiment.with_decisions(StoredDecisions(lacks_detector_defaults=True))
-    return experiment
+    folders = [outcome.parent for outcome in sorted(folder.glob(f"*seed=*/{OUTCOME}"))]
+    complete = [own for own in folders if exists(own / RUN) and not _REPLACED.search(own.name)]
+    earlier_settings = [Run.read(own).settings for own in complete]
+    if any(map(has_first_guesses, earlier_settings)):
+        return experiment.with_decisions(FIRST_SWEEP)
+    if not complete or not experiment.short:
+        return experiment
+    decisions = StoredDecisions(
+        lacks_detector_defaults=any(map(lacks_detector_defaults, earlier_settings)),
+        classes_of_sweep=[list(RunNotes.read(own).classes) for own in complete],
+    )
+    return experiment.with_decisions(decisions)
 
 
 def lacking_rules(runs: Sequence[PlannedRun]) -> set[Rule]:

@@ -63,6 +63,7 @@ def test_the_schema_is_that_of_all_rows_in_one_table(options: dict[str, Any]) ->
         assert mine == theirs | {key: pytest.approx(theirs[key], rel=1e-6) for key in ("mean", "std")}
     for key in ("target_mean", "target_std"):
         assert found.pop(key) == pytest.approx(pooled.pop(key), rel=1e-6)
+    found.pop("class_counts", None)  # only a study has them
     assert found == pooled
 
 

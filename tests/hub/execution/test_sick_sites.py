@@ -15,13 +15,15 @@ from roleml.hub.at_user.schema_study import schema_from_study, study_options
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.common.messages import Assignment
+from roleml.hub.common.submission import Submission
 from roleml.hub.site_rules.policy import judge_run
 from roleml.hub.site_rules.rules import Columns
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.analytics.table import mismatched_tables
 from roleml.runs.reading.reader import Reader
+from roleml.shared.usage import CommandError
 from tests.hub.open_sites import NAMES, OpenSites, rows_of
-from tests.hub.sites import Sites, schema
+from tests.hub.sites import Sites, network_run, schema, write_tables
 
 OPTIONS = {"data": "patients", "target": "readmitted", "model": "mlp", "rounds": 1, "per_round": 2}
 SECURE = {**OPTIONS, "updates": "secure-sum"}
@@ -47,11 +49,12 @@ def warnings_of(run):
     return [line for line in lines if (line["level"], line["actor"]) == ("WARNING", "server")]
 
 
-def test_a_study_names_a_column_with_a_spike_and_valid_restores_its_scale(tmp_path, monkeypatch):
+def test_a_study_stops_at_a_column_with_a_spike_and_valid_restores_its_scale(tmp_path, monkeypatch):
     sites = OpenSites(tmp_path, monkeypatch, keys=True)
     append(tmp_path, "pi3", "65535,no\n")
-    _, _, (warning,) = study(sites, SECURE)
-    assert warning.startswith(SPIKE)
+    with pytest.raises(CommandError, match=SPIKE) as raised:
+        study(sites, SECURE)
+    assert not any(map(str.isdigit, str(raised.value)))
 
     _, found, warnings = study(sites, {**SECURE, "valid": VALID, "window": 3})
     ages = np.concatenate([rows_of(name)[0] for name in NAMES])
@@ -76,6 +79,24 @@ def test_a_continued_run_names_the_column_of_a_new_spike_but_not_its_site(
 
     inheriting = Draft(Path("run.yaml"), {"federated": options}).with_fleet({}).submission().study
     assert inheriting.predictor["options"]["valid"] == VALID
+
+
+@pytest.mark.parametrize("updates", ["secure-sum", None])
+def test_a_spike_fails_a_run_with_a_given_schema_unless_it_was_queued_without_that_stop(
+    tmp_path, monkeypatch, updates
+):
+    write_tables(tmp_path)
+    append(tmp_path, "south", "\nzq,65535,50000,flu,zq,no\n")
+    sites = Sites(tmp_path, monkeypatch, "north", "south", keys=bool(updates))
+    config = network_run(updates=updates)
+    error = sites.run(config, {}).error
+    assert SPIKE in error
+    assert "south" not in error
+    assert "65535" not in error
+    assert not sites.run(network_run(updates=updates, valid=VALID), {}).error
+
+    new = Draft(Path("run.yaml"), config).with_fleet({}).submission()
+    assert not sites.run(Submission.of(replace(new.study, stops_at_outliers=False), None), {}).error
 
 
 @pytest.mark.parametrize(

@@ -1,16 +1,19 @@
-"""Faulty readings: the warning about outliers, and the option `valid`, also under site rules."""
+"""Faulty readings: the stop at outliers, and the option `valid`, also under site rules."""
 
 from __future__ import annotations
 
 import itertools
+import json
 
 import numpy as np
 import pandas as pd
 import pytest
 
 from roleml import federated
+from roleml.cli.main import main
+from roleml.experiments.checks import inputs
 from roleml.library.data import read
-from roleml.library.data.divided_data import outlier_warnings
+from roleml.library.data.divided_data import describe_outliers
 from roleml.library.data.tables.valid_ranges import invalid_rows
 from roleml.library.floors import FLOORS, Floors, impose
 
@@ -53,8 +56,8 @@ def test_invalid_cells_give_the_samples_of_a_table_without_them(options):
     assert sick.schema == clean.schema
     for part in ("train", "test"):
         np.testing.assert_equal(sick.arrays(part), clean.arrays(part))
-    assert not outlier_warnings(sick)
-    assert outlier_warnings(read(readings(heat={7: 65535}), **options))[0].startswith(SPIKE)
+    assert not describe_outliers(sick)
+    assert describe_outliers(read(readings(heat={7: 65535}), **options)).startswith(SPIKE)
 
 
 def test_statistics_count_invalid_values_as_missing():
@@ -74,10 +77,58 @@ def test_a_stored_model_applies_its_ranges_to_new_rows(model, options):
         np.testing.assert_array_equal(predictor.predict(sick), clean)
 
 
-def test_start_from_warns_of_a_new_spike_and_of_a_spoilt_scale_and_keeps_the_ranges(caplog):
-    sick = readings(heat={7: 65535})
-    spoilt = train(sick)
+def machines(seed, faults=()):
+    """Return 2,000 readings whose temperature decides the state, with these values in some rows."""
+    random = np.random.default_rng(seed)
+    table = pd.DataFrame({"heat": random.normal(60, 5, 2000), "shake": random.normal(20, 3, 2000)})
+    table["state"] = np.where(table.heat > 62, "worn", "fine")
+    table.loc[range(0, 100 * len(faults), 100), "heat"] = faults
+    return table
+
+
+def accuracy(run):
+    new = machines(1)
+    return np.mean(run.predict(new) == np.where(new.heat > 62, "worn", "fine"))
+
+
+@pytest.mark.parametrize("faults", [[65535] * 2, [-9999], [999] * 20])
+def test_faulty_readings_stop_a_training_whose_model_learns_with_the_advised_line(faults):
+    table = machines(0, faults)
+    with pytest.raises(ValueError, match=SPIKE) as raised:
+        train(table, target="state")
+    assert "'valid: {heat: [LOW, HIGH]}'" in str(raised.value)
+    assert accuracy(train(table, target="state", valid=VALID, rounds=10)) > 0.95
+
+
+def test_trees_learn_despite_faulty_readings():
+    assert accuracy(train(machines(0, [65535] * 2), "trees", target="state", rounds=3)) > 0.95
+
+
+def test_a_faulty_target_stops_a_regression():
+    with pytest.raises(ValueError, match="extreme values in the column 'life'"):
+        train(readings(life={7: 655350}))
+
+
+def test_a_schema_is_not_printed_with_a_ruined_scale(capsys):
+    machines(0, [65535]).to_csv("sick.csv", index=False)
+    assert main(["data", "sick.csv", "--json"]) != 0
+    assert SPIKE in capsys.readouterr().err
+    assert main(["data", "sick.csv", "--json", "--valid-ranges", "{heat: [-40, 125]}"]) == 0
+    assert json.loads(capsys.readouterr().out)["inputs"][0]["std"] == pytest.approx(5, rel=0.1)
+
+
+def test_a_run_that_began_with_outliers_resumes_with_a_warning(monkeypatch, caplog):
+    readings(heat={7: 65535}).to_csv("sick.csv", index=False)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(inputs, "describe_outliers", lambda _: "")
+        begun = train("sick.csv", checkpoint="saved", resume=True)
+    assert train("sick.csv", checkpoint="saved", resume=True, rounds=2).folder == begun.folder
     assert SPIKE in caplog.text
+
+
+def test_start_from_stops_at_a_new_spike_warns_of_a_spoilt_scale_and_keeps_the_ranges(caplog):
+    sick = readings(heat={7: 65535})
+    spoilt = train(sick, valid={"heat": [None, None]})
     caplog.clear()
     train(sick, start_from=spoilt.folder, valid=VALID)
     assert "the scale of 'heat' comes from 'start_from'" in caplog.text
@@ -86,8 +137,8 @@ def test_start_from_warns_of_a_new_spike_and_of_a_spoilt_scale_and_keeps_the_ran
     continued = train(readings(heat={9: 65535}), start_from=guarded.folder)
     assert np.abs(continued.data.arrays("all")[0]).max() < 3
     assert "'heat'" not in caplog.text
-    train(sick, start_from=guarded.folder, valid={})
-    assert SPIKE in caplog.text
+    with pytest.raises(ValueError, match=SPIKE):
+        train(sick, start_from=guarded.folder, valid={})
 
 
 @pytest.mark.parametrize(
@@ -95,17 +146,21 @@ def test_start_from_warns_of_a_new_spike_and_of_a_spoilt_scale_and_keeps_the_ran
     [
         (lambda random: random.normal(size=3600), False),
         (lambda random: random.lognormal(size=3600), False),
+        (lambda random: random.lognormal(10, 2, 3600), False),
+        (lambda random: random.lognormal(8, 2, 3600) * (random.random(3600) < 0.27), False),
         (lambda random: random.standard_t(3, size=3600), False),
         (lambda random: 1.0 * (random.random(3600) < 0.002), False),
         (lambda random: random.poisson(0.03, 3600) * 500.0, False),
         (lambda random: np.append(random.uniform(20, 90, 3600), 65535), True),
-        (lambda random: np.append(random.uniform(20, 90, 300_000), -32768), True),
+        (lambda random: np.append(random.uniform(20, 90, 30_000), -32768), True),
+        (lambda random: np.append(random.lognormal(size=3600), 65535), True),
+        (lambda random: np.append(random.poisson(0.2, 3600), 65535.0), True),
         (lambda random: np.append(random.uniform(20, 90, 3000), [65535] * 600), True),
     ],
 )
 def test_only_values_that_dwarf_the_others_are_outliers(draw, has_outliers):
     data = read({"heat": draw(np.random.default_rng(0))}, target=False)
-    assert bool(outlier_warnings(data)) is has_outliers
+    assert bool(describe_outliers(data)) is has_outliers
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,8 @@ from roleml.experiments.short_form.compiling.description import (
     MethodDescription,
     ModelDescription,
 )
-from roleml.library.data.common.options import BatchOptions
+from roleml.library.data.common.options import BatchOptions, listed
+from roleml.library.data.common.strings import name_of
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.prediction.saved import MODEL_FILE
@@ -147,7 +148,17 @@ def _tree_roles(plan: PlanOptions, decisions: Decisions, update_options: Config)
         if key in plan.given
     }
     server_options |= {"trees": vars(TreeOptions(**without_empty(trees))), **update_options}
+    server_options |= _class_order(plan, decisions)
     server = TreeServer(**server_options)
     if decisions.schema is not None:
         server.check_scores(classes=bool(decisions.schema.classes))
     return {"class": "tree-client"}, {"class": "tree-server", "options": server_options}
+
+
+def _class_order(plan: PlanOptions, decisions: Decisions) -> Config:
+    """Return the tree server's option `classes`, or `{}` if it may sort the classes."""
+    if decisions.schema is not None:
+        classes = decisions.schema.classes
+        return {"classes": classes} if len(classes) == 2 and classes != sorted(classes) else {}
+    named = listed(plan.options.classes) or (plan.options.schema or {}).get("classes")
+    return {"classes": list(map(name_of, named)) if named else "auto"}

@@ -285,7 +285,8 @@ def _describe_unit(unit: str) -> str:
 
 def _without_counts(schema: Schema) -> Schema:
     """Return a schema whose sample counts are 0, so that a comparison sees only its preprocessing."""
-    return replace(schema, samples=0, inputs=[replace(column, count=0) for column in schema.inputs])
+    inputs = [replace(column, count=0) for column in schema.inputs]
+    return replace(schema, samples=0, class_counts=(), inputs=inputs)
 
 
 def _try_read(read: ReadData, options: Mapping[str, Any]) -> Data | None:

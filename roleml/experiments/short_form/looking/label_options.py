@@ -52,6 +52,14 @@ def loss_needs_signed_labels(plan: Plan, data: Data) -> bool:
     return _normalized_loss_name(as_definition(loss)) in _SIGNED_LABEL_LOSSES
 
 
+def loss_has_class_weights(plan: Plan) -> bool:
+    """Return True for a loss such as `CrossEntropyLoss(weight=...)`, whose weights follow class numbers."""
+    loss = plan.options.loss
+    if loss is None or _is_builtin_loss_name(loss):
+        return False
+    return any(getattr(as_definition(loss), name, None) is not None for name in ("weight", "pos_weight"))
+
+
 def task_of_loss(plan: Plan) -> str | None:
     """Return "regression" or "classification" if the option `loss` is a usual loss of that task."""
     loss = plan.options.loss

@@ -15,6 +15,7 @@ from roleml.experiments.short_form.compiling.decisions import Decisions
 from roleml.experiments.short_form.compiling.role_options import dp_sgd_options
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
 from roleml.experiments.short_form.looking.batch_format import adapt_data_to_model
+from roleml.experiments.short_form.looking.class_order import require_earlier_order, with_positive_class
 from roleml.experiments.short_form.looking.held_out_batches import with_held_out_batch_sizes
 from roleml.experiments.short_form.looking.models import build_once, rehearsed_model
 from roleml.experiments.short_form.looking.plan import Plan
@@ -65,12 +66,13 @@ def choose_batches(plan: Plan, stored: StoredDecisions | None, *, tries: bool = 
     if plan.options.test_only:
         return with_stored_preprocessing(plan)
     stored = stored or StoredDecisions()
+    orders_classes = tries and stored.is_new
     tries = tries and not plan.uses_columns
     if stored.assumed is not None:
         continued = plan.continuing(stored)
         if continued is not plan:
             return with_held_out_batch_sizes(continued) if tries and stored.rebatched_all_tests else continued
-    if stored.data is None and not (stored.is_old or stored.lacks_detector_defaults or plan.uses_columns):
+    if stored.is_new and not (stored.lacks_detector_defaults or plan.uses_columns):
         plan = _with_detector_defaults(plan)
     try:
         guessed = adapt_data_to_model(plan) if tries else plan
@@ -79,6 +81,8 @@ def choose_batches(plan: Plan, stored: StoredDecisions | None, *, tries: bool = 
         if continued is plan:
             raise
         return adapt_data_to_model(continued)
+    if orders_classes:
+        guessed = with_positive_class(guessed, stored.classes_of_sweep or ())
     if stored.assumed is None:
         return guessed.continuing(stored)
     return guessed
@@ -128,6 +132,8 @@ def _decide_training(plan: Plan, choices: Choices, decisions: Decisions) -> Deci
     options = plan.options
     refuse_unused_training_options(plan, choices)
     if not options.script or options.model is not None:
+        if plan.stored.is_new:
+            require_earlier_order(plan)
         model = rehearsed_model(plan)
         decisions = replace(decisions, model=model, schema=plan.schema)
         if options.of == "records":

@@ -78,7 +78,7 @@ class ReadOptions:
     classes: Annotated[
         list[Any] | None,
         Option(
-            "the names of all classes, in the order of their numbers",
+            "the names of all classes, in the order of their numbers; of two, the last is positive",
             group=HelpGroup.READING,
             for_statistics=True,
         ),

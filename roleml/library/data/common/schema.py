@@ -73,6 +73,8 @@ class Schema:
     channel_axis: int = 1
     #: the option of that name, as `canonical_step` returns it.
     resample: str | float | None = None
+    #: the number of each class's samples at all sites, if a study or the user has told it
+    class_counts: tuple[int, ...] = ()
 
     @property
     def outputs(self) -> int:
@@ -114,6 +116,8 @@ class Schema:
         for name in ("target_pixels", "conversations", "window", "horizon", "reconstructs", "resample"):
             if not content[name]:  # stored schemas lack these keys, and must compare equal
                 del content[name]
+        if content.pop("class_counts"):
+            content["class_counts"] = list(self.class_counts)
         if self.channel_axis == 1:
             del content["channel_axis"]
         return content
@@ -123,7 +127,8 @@ class Schema:
         """Restore a schema from a result of `to_dict`. The `styles` of new samples are not a part of it."""
         given = {key: value for key, value in given.items() if key != "styles"}
         inputs = [Input(**column) for column in given.get("inputs", ())]
-        return Schema(**{**given, "shape": tuple(given.get("shape", ())), "inputs": inputs})
+        tuples = {name: tuple(given.get(name, ())) for name in ("shape", "class_counts")}
+        return Schema(**{**given, **tuples, "inputs": inputs})
 
     @staticmethod
     def merged(given: Iterable[Mapping[str, Any]]) -> Schema:

@@ -17,31 +17,39 @@ _QUANTILES = {"5%": 0.05, "25%": 0.25, "75%": 0.75, "95%": 0.95}
 #: The quantiles come from at most so many rows, and need at least so many values.
 _SAMPLED_ROWS = 1000
 _FEWEST_VALUES = 20
-#: One value this many times the central 90% away spoils a training, however many rows there are.
-_FAR = 100
+#: The central 90% of a column without a long tail span at most so many interquartile ranges.
+_COMPACT = 4
+#: the largest deviation of such a column, in widths of its central 90%; five times that of a normal one
+_COMPACT_LIMIT = 1.5
+#: the largest deviation of any column, in interquartile ranges; log-normal incomes have about 15
+_SKEWED_LIMIT = 200
 
 
-def outlier_warning(names: Sequence[str]) -> str:
-    """Return the warning for the columns that have outliers. It has no value, count or site."""
+def outlier_message(names: Sequence[str]) -> str:
+    """Return the error or warning for the columns that have outliers. It has no value, count or site."""
     noun = "column" if len(names) == 1 else "columns"
+    ranges = ", ".join(f"{name}: [LOW, HIGH]" for name in names)
     return (
         f"a few extreme values in the {noun} {some(map(repr, names))} dwarf all others, which can ruin the "
-        f"model; if they are faulty readings, write 'valid: {{{names[0]}: [LOW, HIGH]}}' "
-        "(on the command line, --valid-ranges)"
+        f"model; if they are faulty readings, write 'valid: {{{ranges}}}' (on the command line, "
+        "--valid-ranges). If they are real, write [null, null] as the range"
     )
 
 
 def has_inflated_deviation(figures: Mapping[str, Any]) -> bool:
-    """Return True if a column's `std` is far too large for its `quantiles`, as in federated statistics.
-
-    Both limits are several times the deviation of a normal, uniform or exponential distribution.
-    """
+    """Return True if a column's `std` is far too large for its `quantiles`, as in federated statistics."""
     quantiles = figures.get("quantiles", {})
-    for low, high, limit in (("5%", "95%", 2), ("25%", "75%", 20)):
-        is_known = low in quantiles and high in quantiles
-        if is_known and 0 < limit * (quantiles[high] - quantiles[low]) < figures.get("std", 0):
-            return True
-    return False
+    deviation = figures.get("std", 0)
+    if not {"25%", "75%"} <= quantiles.keys():
+        return False
+    spread = quantiles["75%"] - quantiles["25%"]
+    if {"5%", "95%"} <= quantiles.keys():  # a small study hides them
+        central = quantiles["95%"] - quantiles["5%"]
+        if 0 < central <= _COMPACT * spread:
+            return bool(deviation > _COMPACT_LIMIT * central)
+        if not spread or quantiles["5%"] == quantiles["25%"]:  # one value, such as 0, is very common
+            spread = central
+    return bool(0 < _SKEWED_LIMIT * spread < deviation)
 
 
 def find_outliers(table: Table, names: Collection[str], rows: Array) -> list[str]:
@@ -52,16 +60,7 @@ def find_outliers(table: Table, names: Collection[str], rows: Array) -> list[str
     if not names or len(rows) < _FEWEST_VALUES:
         return []
     places = [table.columns[name].at for name in names]
-    lowest = np.full(len(places), np.inf)
-    highest = -lowest
-
-    def read(block: Array) -> Array:
-        values: Array = table.rows[block][:, places]
-        np.fmin(lowest, np.fmin.reduce(values), out=lowest)
-        np.fmax(highest, np.fmax.reduce(values), out=highest)
-        return values
-
-    _, _, deviations = moments(map(read, blocks(rows)))
+    _, _, deviations = moments(table.rows[block][:, places] for block in blocks(rows))
     chosen = np.random.default_rng(0).choice(rows, min(len(rows), _SAMPLED_ROWS), replace=False)
     sample = np.sort(table.rows[np.sort(chosen)][:, places], axis=0)  # missing values come last
     found = []
@@ -69,8 +68,6 @@ def find_outliers(table: Table, names: Collection[str], rows: Array) -> list[str
         if count < _FEWEST_VALUES:
             continue
         quantiles = {key: sample[round(share * (count - 1)), at] for key, share in _QUANTILES.items()}
-        distance = max(highest[at] - quantiles["95%"], quantiles["5%"] - lowest[at])
-        is_far = 0 < _FAR * (quantiles["95%"] - quantiles["5%"]) < distance
-        if is_far or has_inflated_deviation({"std": deviations[at], "quantiles": quantiles}):
+        if has_inflated_deviation({"std": deviations[at], "quantiles": quantiles}):
             found.append(name)
     return found

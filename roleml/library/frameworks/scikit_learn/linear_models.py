@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
 
 from roleml.core.actor import rng_state
-from roleml.core.advisories import advisory
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.frameworks.input_scaling import measure_inputs, standardised_columns
 from roleml.library.frameworks.scikit_learn.consensus import (
@@ -18,17 +17,17 @@ from roleml.library.frameworks.scikit_learn.consensus import (
     is_poisson,
     penalises_mean_loss,
 )
+from roleml.library.frameworks.scikit_learn.local_problem import Array
 from roleml.library.frameworks.scikit_learn.options import FOR_ALL_ROUNDS, UNTIL_CONVERGED
 from roleml.library.frameworks.trial import Trial
 from roleml.library.models.arrays import as_labels
+from roleml.shared.errors import option_error
 
 #: the features of a run with which the next model is still the mean of the clients' answers
 _KEEPING_THE_MEAN = frozenset({"secure-sum", "rounding", "wait-for-lost"})
 #: The features that blur updates in the unit of the weights. The pull must then have that unit too, and stay
 #: weak enough to undo their errors. Besides, a run with noise must not depend on exact means of the rows.
 _BLURRING = frozenset({"noise", "selection"})
-#: Clients differ if a class has this many times the share at one of them that it has at another.
-_UNEQUAL_SHARES = 2
 #: A weight that the L1 penalty holds at 0 settles faster with a stronger pull.
 _LASSO_CURVATURE = 2.0
 
@@ -79,25 +78,42 @@ def _mean_count(trial: Trial) -> float:
     return mean if mean > 0 and "noise" not in trial.rounds.features else 1.0
 
 
-@advisory("the class weights")
-def class_weight_warnings(trial: Trial, estimator: Any) -> Iterator[str]:
-    """Yield a warning if `class_weight="balanced"` may weigh the classes unlike the fit on all rows."""
-    is_balanced = is_logistic(estimator) and estimator.class_weight == "balanced"
-    if not is_balanced or trial.rounds.trains_alone:
-        return
-    text = "class_weight='balanced' counts only each client's own rows; to weigh the classes as in all rows"
-    data = trial.data
-    if data is None:
-        yield f"{text}, pass a dict"
-        return
-    labels = (data.labels(data.parts.indices("train", client)) for client in range(len(data.clients)))
-    counts = np.array([np.bincount(y.ravel(), minlength=trial.schema.outputs) for y in labels if len(y)])
-    shares = counts / counts.sum(axis=1, keepdims=True)
-    if (shares.max(axis=0) > _UNEQUAL_SHARES * shares.min(axis=0)).any():
-        totals = counts.sum(axis=0)
-        weights = zip(as_labels(trial.schema.classes).tolist(), totals.mean() / totals.clip(1), strict=True)
-        entries = ", ".join(f"{label!r}: {weight:.3g}" for label, weight in weights)
-        yield f"{text}, write class_weight={{{entries}}}"
+def class_weights_argument(trial: Trial, estimator: Any) -> dict[str, Any]:
+    """Return the argument `class_weights`, with which "balanced" counts the rows of all clients, or `{}`.
+
+    Raises:
+        ValueError: the run may not know these counts.
+    """
+    is_balanced = getattr(estimator, "class_weight", None) == "balanced"
+    if not is_balanced or trial.schema.task != "classification" or trial.options.script:
+        return {}
+    if trial.rounds.trains_alone or not trial.allows_rule("class_weights"):
+        return {}
+    if "class_weights" in trial.stored:
+        return {"class_weights": trial.stored["class_weights"]}
+    counts = _count_classes(trial)
+    return {"class_weights": (counts[counts > 0].mean() / counts.clip(1)).tolist()}
+
+
+def _count_classes(trial: Trial) -> Array:
+    """Return the number of each class's rows at all clients. Raise ValueError if these are not known."""
+    data, schema = trial.data, trial.schema
+    has_noise = "noise" in trial.rounds.features
+    if data is not None and not has_noise:
+        data = data.collected()
+        return np.bincount(data.labels(data.indices("train")).ravel(), minlength=schema.outputs)
+    counts = schema.class_counts
+    if counts and (len(counts) != schema.outputs or not all(type(n) is int and n > 0 for n in counts)):
+        raise option_error("schema", "has wrong 'class_counts'; write a positive integer for each class")
+    if counts:
+        return np.array(counts)
+    reason = "differential privacy hides" if has_noise else "no study of the sites has shown"
+    entries = ", ".join(f"{label!r}: WEIGHT" for label in as_labels(schema.classes).tolist())
+    raise option_error(
+        "model",
+        f"has class_weight='balanced', which needs the sizes of all classes, and {reason} them; write "
+        f"class_weight={{{entries}}}, or add 'class_counts' to the 'schema'",
+    )
 
 
 def _count_clients(trial: Trial) -> int | str:

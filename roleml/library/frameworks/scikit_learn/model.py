@@ -129,6 +129,7 @@ class EstimatorModel:
         evaluate: Any = None,
         standard: Sequence[Sequence[Sequence[float]]] = (),
         consensus: Mapping[str, Any] | None = None,
+        class_weights: Sequence[float] | None = None,
     ) -> None:
         """Wrap a copy of a scikit-learn estimator or pipeline, and create its initial weights.
 
@@ -144,6 +145,7 @@ class EstimatorModel:
             evaluate: a function that gets the estimator and the batches, and tests; see `as_metrics`.
             standard: the means and deviations for each step of a pipeline that needs them; see `Steps`.
             consensus: the options of `Consensus`. Without them, a linear model fits only this client's rows.
+            class_weights: a weight for each of the `classes`, which replaces the estimator's `class_weight`.
 
         Raises:
             TypeError: the estimator cannot go on training, or is for another task.
@@ -171,7 +173,10 @@ class EstimatorModel:
         #: None unless the model takes part in a fit on all rows
         self.consensus = None if consensus is None else Consensus(template, **consensus)
         self._consensus_with_others = self.consensus if consensus and consensus["clients"] != 1 else None
-        self._blank = self._initialise_weights(clone(template), features, seed)
+        blank = clone(template)
+        if class_weights is not None:
+            blank.set_params(class_weight=dict(zip(self._labels.tolist(), class_weights, strict=True)))
+        self._blank = self._initialise_weights(blank, features, seed)
         standardises = hasattr(self._blank, "coefs_") and getattr(template, "loss", "") != "poisson"
         if scale and standardises:
             self._mean, self._deviation = np.array(scale)

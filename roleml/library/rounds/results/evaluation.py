@@ -19,7 +19,8 @@ from roleml.library.algorithms.registry import (
 )
 from roleml.library.data.batching.batches import Batches
 from roleml.library.data.generic.counting import Passes, shown_pass
-from roleml.library.data.tables.outliers import outlier_warning
+from roleml.library.data.tables.outliers import outlier_message
+from roleml.library.floors import floors
 from roleml.library.models.arrays import named
 from roleml.library.models.observed import is_read_on_demand
 from roleml.library.rounds.aggregation import Aggregation
@@ -62,10 +63,18 @@ class NoTestSetError(RuntimeError):
     """No client has tested a model, since the clients have no `dataset_test`."""
 
 
-def warn_of_outliers(columns: Collection[str], logger: logging.Logger) -> None:
-    """Name the columns in which any site has found outliers, but not these sites."""
-    if columns:
-        warn_once(logger, outlier_warning(sorted(columns)))
+def report_outliers(columns: Collection[str], logger: logging.Logger) -> None:
+    """Name the columns in which any site has found outliers, but not these sites.
+
+    Raises:
+        ValueError: there are such columns, and the submitted run stops at them.
+    """
+    if not columns:
+        return
+    message = outlier_message(sorted(columns))
+    if floors().stops_at_outliers:
+        raise ValueError(message)
+    warn_once(logger, message)
 
 
 class Measuring:
@@ -150,7 +159,7 @@ class Measuring:
             with_outliers.update(name for name, flag in named(answer.value.get("outliers")).items() if flag)
 
         self._dispatch_tests(answers, take, logger)
-        warn_of_outliers(with_outliers, logger)
+        report_outliers(with_outliers, logger)
         self.tests = tests
         found = summary([test[:2] for each in tests.values() for test in each.values()], goal.mode_of)
         for of_one_part in tests.values():
@@ -189,7 +198,7 @@ class Measuring:
             for client, reason in total.failed.items():
                 logger.warning("the scores of %s are not in the sum: %s", client, reason)
             self._testers -= held.keys() - set(total.clients)
-            warn_of_outliers(columns_with_outliers(total.values), logger)
+            report_outliers(columns_with_outliers(total.values), logger)
             tests[part] = dict.fromkeys(map(str, total.clients))
             is_complete = self._testers >= set(everyone)
             found |= self._scores_of_sum(total.values, part, total.clients, is_complete=is_complete)

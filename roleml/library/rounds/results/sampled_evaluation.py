@@ -15,7 +15,7 @@ from roleml.library.models.arrays import named
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.clients.answers import Answer
 from roleml.library.rounds.clients.rotation import LARGEST_GROUP, Rotation
-from roleml.library.rounds.results.evaluation import Evaluation, warn_of_outliers
+from roleml.library.rounds.results.evaluation import Evaluation, report_outliers
 from roleml.library.rounds.results.stopping import Goal
 from roleml.library.rounds.sums.secure_sums import SecureSums, Total
 from roleml.library.scoring.tally import OF_NUMBERS
@@ -85,7 +85,7 @@ class SampledEvaluation(Evaluation):
             sample.counted = len(total.clients)
         if not total.clients:
             return {}
-        warn_of_outliers(columns_with_outliers(total.values), self._role.logger)
+        report_outliers(columns_with_outliers(total.values), self._role.logger)
         return self._scores_of_sum(total.values, "test", total.clients, is_complete=True)
 
 
