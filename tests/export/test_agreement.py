@@ -102,6 +102,8 @@ def check(model: Any, task: str, seed: int, **fixed: Any) -> None:
     if task != "anomalies" and not {"score", "built"} & set(columns) and random.random() < 0.5:
         options["normalize"] = False
     options |= fixed
+    if "score" in options["columns"]:  # its faulty 0 is far from the other values, and is meant to stay
+        options["valid"] = {**options["valid"], "score": [None, None]}
     if model == "mlp":
         hidden = [[6], [8, 3, 8]][random.integers(2)]
         options |= {"model_args": {"hidden": hidden}, "lr": 0.001 if "normalize" in options else 0.05}

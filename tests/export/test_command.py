@@ -56,7 +56,7 @@ def test_the_command_prints_the_contract_that_the_file_has(capsys: pytest.Captur
     table["state"] = np.where(table["temp"] > 6, "worn", "fine")
     table.to_csv("log.csv", index=False)
     options = {"window": 4, "resample": "2min", "bad_lines": "skip", "series": "pump", "missing": [-999]}
-    options |= {"valid": {"temp": [0, None]}, "rename": {"Load %": "prediction"}}
+    options |= {"valid": {"temp": [0, None]}, "rename": {"Load %": "prediction"}, "classes": ["fine", "worn"]}
     run = federated.train("mlp", "log.csv", target="state", **SHORT, **options)
     capsys.readouterr()
 

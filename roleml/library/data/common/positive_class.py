@@ -31,7 +31,7 @@ def with_positive_last(classes: Sequence[str], counts: Sequence[float]) -> list[
 
 
 def positive_class_note(classes: Sequence[str]) -> str:
-    """Return a note that names the positive class, or "" if there is none, or if the labels tell it."""
+    """Return a note that names the positive one of two classes, or "" if their labels tell it anyway."""
     if len(classes) != 2 or _is_positive(classes[1], classes[0]):
         return ""
     return f"{classes[1]!r} is the positive class. To change this, list {classes[0]!r} last in 'classes'"

@@ -19,7 +19,7 @@ _SAMPLED_ROWS = 1000
 _FEWEST_VALUES = 20
 #: The central 90% of a column without a long tail span at most so many interquartile ranges.
 _COMPACT = 4
-#: the largest deviation of such a column, in widths of its central 90%; five times that of a normal one
+#: the largest deviation of such a column, in widths of its central 90%; a normal distribution has 0.3
 _COMPACT_LIMIT = 1.5
 #: the largest deviation of any column, in interquartile ranges; log-normal incomes have about 15
 _SKEWED_LIMIT = 200
