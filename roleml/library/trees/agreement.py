@@ -44,9 +44,7 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool, order: C
     else:
         categories = find_categories(server.total, {target: 1}) if least.pop(target, None) else {}
         categories |= find_categories(train, least)
-    classes = categories.pop(target, [])
-    if all(each.removeprefix("-").isdecimal() for each in classes):
-        classes.sort(key=int)
+    classes = sorted_classes(categories.pop(target, []))
     for first, second in combinations(classes, 2):  # each site only joins the spellings in its own table
         if first.lower() == second.lower() and not is_code(first):
             raise ValueError(
@@ -75,6 +73,12 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool, order: C
         classes.reverse()
     problem = Problem(inputs, categories, target, classes)
     return problem.with_base(train, options.scale_pos_weight, orders_classes=order == "auto")
+
+
+def sorted_classes(classes: Sequence[str]) -> list[str]:
+    """Return classes in the order of their numbers if all are integers, or else of the alphabet."""
+    are_integers = all(each.removeprefix("-").isdecimal() for each in classes)
+    return sorted(classes, key=int) if are_integers else sorted(classes)
 
 
 def check_columns(server: TableServer, problem: Problem) -> None:

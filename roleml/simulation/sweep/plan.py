@@ -165,9 +165,19 @@ def with_guesses_of_earlier_runs(experiment: Experiment, folder: Path) -> Experi
         return experiment
     decisions = StoredDecisions(
         lacks_detector_defaults=any(map(lacks_detector_defaults, earlier_settings)),
-        classes_of_sweep=[list(RunNotes.read(own).classes) for own in complete],
+        classes_of_sweep=list(map(_classes_of, complete)),
     )
     return experiment.with_decisions(decisions)
+
+
+def _classes_of(folder: Path) -> list[str]:
+    """Return the classes of a complete run in their order. Trees have them only in the model's file."""
+    from roleml.library.prediction.saved import MODEL_FILE  # needs NumPy
+    from roleml.library.trees.forest import Forest
+
+    if exists(folder / MODEL_FILE):
+        return Forest.load(folder / MODEL_FILE).classes
+    return list(RunNotes.read(folder).classes)
 
 
 def lacking_rules(runs: Sequence[PlannedRun]) -> set[Rule]:

@@ -25,6 +25,7 @@ from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.prediction.saved import MODEL_FILE
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.statistics.roles import StatisticsServer
+from roleml.library.trees.agreement import sorted_classes
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.server import TreeServer
 from roleml.shared.errors import option_error
@@ -159,6 +160,6 @@ def _class_order(plan: PlanOptions, decisions: Decisions) -> Config:
     """Return the tree server's option `classes`, or `{}` if it may sort the classes."""
     if decisions.schema is not None:
         classes = decisions.schema.classes
-        return {"classes": classes} if len(classes) == 2 and classes != sorted(classes) else {}
+        return {"classes": classes} if len(classes) == 2 and classes != sorted_classes(classes) else {}
     named = listed(plan.options.classes) or (plan.options.schema or {}).get("classes")
     return {"classes": list(map(name_of, named)) if named else "auto"}
