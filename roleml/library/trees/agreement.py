@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from itertools import combinations
+from typing import Literal
 
 from roleml.core.logs import warn_once
 from roleml.library.analytics.search import find_categories
 from roleml.library.analytics.server import TableServer
 from roleml.library.analytics.table import by_name, common_kinds, lacking
 from roleml.library.data.common.strings import is_code
+from roleml.library.data.splits.targets import positions
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.problem import Problem
 from roleml.shared.errors import option_error
 
+#: two classes with the positive one last, or "auto" for `with_positive_last`
+ClassOrder = Sequence[str] | Literal["auto"]
 
-def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Problem:
+
+def agree(server: TableServer, options: TreeOptions, *, directly: bool, order: ClassOrder = ()) -> Problem:
     """Return the problem of the server's members. `directly` asks each one for its categories, in one call.
 
     Raises:
@@ -38,9 +44,7 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Probl
     else:
         categories = find_categories(server.total, {target: 1}) if least.pop(target, None) else {}
         categories |= find_categories(train, least)
-    classes = categories.pop(target, [])
-    if all(each.removeprefix("-").isdecimal() for each in classes):
-        classes.sort(key=int)
+    classes = sorted_classes(categories.pop(target, []))
     for first, second in combinations(classes, 2):  # each site only joins the spellings in its own table
         if first.lower() == second.lower() and not is_code(first):
             raise ValueError(
@@ -65,7 +69,16 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Probl
     for name in inputs:
         if clients := lacking(tables, name):
             warn_once(server.logger, f"the column {name!r} is treated as missing at {', '.join(clients)}")
-    return Problem(inputs, categories, target, classes).with_base(train, options.scale_pos_weight)
+    if order != "auto" and positions(classes, order).tolist() == [1, 0]:
+        classes.reverse()
+    problem = Problem(inputs, categories, target, classes)
+    return problem.with_base(train, options.scale_pos_weight, orders_classes=order == "auto")
+
+
+def sorted_classes(classes: Sequence[str]) -> list[str]:
+    """Return classes in the order of their numbers if all are integers, or else of the alphabet."""
+    are_integers = all(each.removeprefix("-").isdecimal() for each in classes)
+    return sorted(classes, key=int) if are_integers else sorted(classes)
 
 
 def check_columns(server: TableServer, problem: Problem) -> None:
