@@ -13,7 +13,6 @@ limited to its safe types. There are three extensions:
 
 from __future__ import annotations
 
-import codecs
 import errno
 import io
 import logging
@@ -80,7 +79,6 @@ _REMEDIES = {
     "for merging": "write '<<: *anchor', or '<<: !include file.yaml'",
 }
 _TOO_DEEP = ("the values are nested too deeply", "write fewer levels")
-_UNREADABLE = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
 class Mark(NamedTuple):
@@ -204,15 +202,6 @@ class Loader(yaml.SafeLoader):
         self._including = including if self._file is None else (*including, self._file.absolute())
         self.__depth, self.__is_included = 0, bool(including)
         self.__includes = 0
-
-    def determine_encoding(self) -> None:
-        """Decode bytes as UTF-8, like all other files. PyYAML would also detect UTF-16."""
-        if self.raw_buffer is None:
-            self.update_raw()
-        if isinstance(self.raw_buffer, bytes):
-            self.raw_decode = codecs.utf_8_decode
-            self.encoding = "utf-8"
-        self.update(1)
 
     def compose_node(self, parent: Node | None, index: Any) -> Node:
         _check_nesting(self.__depth, parent)
@@ -440,15 +429,21 @@ for _kind in (Loader, _Dumper, _LineDumper):
     )
 
 
-class _Content(io.BytesIO):
-    """The content of a file after `edit`. In JSON, blanks replace tabs, which no string can contain."""
-
-    def __init__(self, stream: IO[bytes], edit: Callable[[bytes], bytes] | None) -> None:
-        content = stream.read()
-        if Path(stream.name).suffix == ".json":
-            content = content.replace(b"\t", b" ")
-        super().__init__(edit(content) if edit else content)
-        self.name = stream.name
+def _read_text(stream: IO[bytes], edit: Callable[[bytes], bytes] | None) -> str:
+    """Return the content of a file after `edit`. Raise BrokenFileError if it is too large, or not UTF-8."""
+    content = stream.read(LIMITS["YAML size"].most + 1)  # a device has no size, and may have no end
+    size = max(os.fstat(stream.fileno()).st_size, len(content))
+    if text := beyond("YAML size", size, f"the file has {size:,} bytes", "name a configuration file"):
+        raise BrokenFileError(text, file=stream.name)
+    if Path(stream.name).suffix == ".json":
+        content = content.replace(b"\t", b" ")  # no string of JSON can contain a tab
+    if edit is not None:
+        content = edit(content)
+    try:
+        return content.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        text = f"the byte 0x{error.object[error.start]:02x} is not valid UTF-8; save the file as UTF-8 text"
+        raise BrokenFileError(text, _mark_after(error.object[: error.start].decode(), stream.name)) from None
 
 
 def _compose(
@@ -457,19 +452,19 @@ def _compose(
     repeated: list[Repeated],
     edit: Callable[[bytes], bytes] | None = None,
 ) -> tuple[Node | None, Loader]:
-    size = os.fstat(stream.fileno()).st_size
-    if text := beyond("YAML size", size, f"the file has {size:,} bytes", "name a configuration file"):
-        raise BrokenFileError(text, file=stream.name)
-    is_edited = edit is not None and size > 0  # a device has no size, and may have no end
-    content = _Content(stream, edit) if is_edited or Path(stream.name).suffix == ".json" else stream
+    content = _read_text(stream, edit)
+    decoded = io.StringIO(content)
+    decoded.name = stream.name  # for the marks and the includes
     try:
-        loader = Loader(content, including=including, repeated=repeated)
+        loader = Loader(decoded, including=including, repeated=repeated)
         try:
             return loader.get_single_node(), loader
         finally:
             loader.dispose()
     except yaml.reader.ReaderError as error:
-        raise _unreadable(stream, error) from None
+        code = f"U+{error.character:04X}"
+        text = f"the character {code} is not allowed here; remove it, or save the file as UTF-8 text"
+        raise BrokenFileError(text, _mark_after(content[: error.position], stream.name)) from None
     except yaml.MarkedYAMLError as error:
         raise _explained(error, stream.name) from None
 
@@ -540,27 +535,10 @@ def _explained(error: yaml.MarkedYAMLError, filename: str) -> BrokenFileError:
     return BrokenFileError(text, place, filename)
 
 
-def _unreadable(stream: IO[bytes], error: yaml.reader.ReaderError) -> BrokenFileError:
-    """Create the error for an unreadable character, and find its line and column.
-
-    PyYAML only has its offset from the beginning of the file, in bytes.
-    """
-    stream.seek(0)
-    data = stream.read(LIMITS["YAML size"].most)  # a device may have no end
-    try:
-        before, found, _ = re.split(f"({_UNREADABLE.pattern})", data.decode(), maxsplit=1)
-        text = (
-            f"the character U+{ord(found):04X} is not allowed here; remove it, or save the file as UTF-8 text"
-        )
-    except UnicodeDecodeError as undecodable:
-        before = data[: undecodable.start].decode()
-        text = f"the byte 0x{data[undecodable.start]:02x} is not valid UTF-8; save the file as UTF-8 text"
-    except ValueError:  # a device has given other bytes this time
-        return BrokenFileError(
-            f"{' '.join(str(error).split())}; save the file as UTF-8 text", file=stream.name
-        )
-    lines = before.removeprefix("\ufeff").split("\n")
-    return BrokenFileError(text, Mark(stream.name, len(lines), len(lines[-1]) + 1))
+def _mark_after(beginning: str, filename: str) -> Mark:
+    """Return the location of the character that follows the beginning of a file."""
+    lines = beginning.split("\n")
+    return Mark(filename, len(lines), len(lines[-1]) + 1)
 
 
 def _mark(node: Node) -> Mark:

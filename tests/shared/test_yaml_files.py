@@ -126,6 +126,9 @@ def test_all_json_is_read(tmp_path: Path, indent: Any) -> None:
     [
         (b"a: 1\nb: caf\xe9\n", "2:7", "the byte 0xe9 is not valid UTF-8; save the file as UTF-8 text"),
         ("é: 1\nb: x\x07\n".encode(), "2:5", "the character U+0007 is not allowed here; remove it"),
+        (b"\xef\xbb\xbfb: caf\xe9\n", "1:7", "the byte 0xe9 is not valid UTF-8"),
+        ("b: é\x07\n".encode("utf-8-sig"), "1:5", "the character U+0007 is not allowed here"),
+        pytest.param(("# é\n" * 5000 + "b: \x07").encode(), "5001:4", "U+0007", id="far down"),
         ("a: 1\n".encode("utf-16"), "1:1", "the byte 0xff is not valid UTF-8; save the file as UTF-8 text"),
         ("a: 1\n".encode("utf-16-le"), "1:2", "save the file as UTF-8 text"),
     ],
