@@ -165,7 +165,7 @@ def test_the_application_reads_a_fast_log_as_far_back_as_its_window(exported) ->
     pd.DataFrame({"time": times, "temp": rising, "vibration": 20.0}).to_csv(LOG, index=False)
     assert LOG.stat().st_size > 20 * 100_000, "the first reading of 200 kB has fewer than two steps"
     with start_app(file) as app:
-        assert_next_answer(app, run.predict(LOG, latest=2)[0])
+        assert_next_answer(app, run.predict(LOG, latest=1)[0])
 
 
 def test_only_an_anomaly_model_asks_its_caller_for_whole_steps(exported) -> None:
@@ -231,7 +231,7 @@ def test_the_application_skips_a_torn_time_if_the_model_skips_bad_lines(exported
     run, file = exported["anomaly"]
     LOG.write_text(HEADER + lines_at(range(20)) + "2026-01-01 00:2" + lines_at([20]))
     with start_app(file) as app:
-        assert_next_answer(app, run.predict(LOG, latest=2)[0])
+        assert_next_answer(app, run.predict(LOG, latest=1)[0])
 
 
 def test_the_application_has_under_forty_lines() -> None:

@@ -1,10 +1,8 @@
-"""The warning of `predict` on a step of `resample` that is still being written, and its advice."""
+"""An anomaly model gives no answer for a step of `resample` that is still being written."""
 
 from __future__ import annotations
 
 import csv
-import shlex
-import subprocess
 
 import numpy as np
 import pandas as pd
@@ -12,16 +10,13 @@ import pytest
 
 from roleml import federated
 from roleml.cli.main import main
-from tests.manual import DOCS, command_lines
 
 pytestmark = pytest.mark.usefixtures("in_own_folder")
 
 START = pd.Timestamp("2026-01-01")
 OPTIONS = {"time_column": "time", "resample": "1min", "window": 5, "rounds": 1, "clients": 1, "quiet": True}
 WHOLE = [60] * 30
-ASK_FOR_TWO = "pass --latest 2 or latest=2, and use the first of two answers"
-USE_PREVIOUS = "use the answer before it, which is for the last whole step"
-WAIT = "the step before it has no answer, so wait for the next step"
+WAIT = "the last step is unfinished, and the one before has no answer; wait for a whole step"
 
 
 def pump_log(counts, seed=0):
@@ -59,106 +54,110 @@ def models(tmp_path_factory):
 
 @pytest.fixture
 def predict(models, caplog):
-    """Return a function that gives a model's answers, and its warnings on the last step."""
+    """Return a function that gives a model's answers, and its warnings."""
 
     def answers_and_warnings(name, table, latest=None):
         caplog.clear()
         answers = federated.load(models[name]).predict(write(table), latest=latest)
-        return answers, [each for each in caplog.messages if "far fewer readings" in each]
+        return answers, list(caplog.messages)
 
     return answers_and_warnings
 
 
-@pytest.mark.parametrize("readings", [1, 2, 3, 4, 5, 6, 29])
-def test_an_answer_from_early_in_a_step_comes_with_a_warning(readings, predict):
-    for latest, advice in ((1, ASK_FOR_TWO), (2, USE_PREVIOUS), (None, USE_PREVIOUS)):
-        answers, (warning,) = predict("anomaly", pump_log([*WHOLE, readings]), latest)
-        assert answers[-1]["time"] == START + pd.Timedelta("30min")
-        assert warning.endswith(advice)
+def minutes_of(answers):
+    return [(each["time"] - START) // pd.Timedelta("1min") for each in answers]
+
+
+@pytest.mark.parametrize("readings", [1, 2, 6, 29, 59])
+@pytest.mark.parametrize(("latest", "minutes"), [(1, [29]), (2, [28, 29]), (None, list(range(4, 30)))])
+def test_the_answers_end_with_the_last_whole_step(readings, latest, minutes, predict):
+    table = pump_log([*WHOLE, readings])
+    answers, warnings = predict("anomaly", table, latest)
+    assert (minutes_of(answers), warnings) == (minutes, [])
+    means = table[:-readings].resample("1min", on="time").mean().reset_index()
+    expected, _ = predict("anomaly", means)
+    assert answers[-1]["score"] == pytest.approx(expected[-1]["score"], rel=1e-4)
+
+
+def test_normal_steps_that_have_just_begun_raise_few_alarms(predict):
+    logs = [pump_log([*[60] * 8, 1], seed) for seed in range(2, 22)]
+    alarms = [answer["anomaly"] for log in logs for answer in predict("anomaly", log, latest=1)[0]]
+    assert len(alarms) == 20
+    assert sum(alarms) <= 2
 
 
 @pytest.mark.parametrize(
     "counts",
     [
         WHOLE,
-        [*WHOLE, 30],
         [1] * 30,
         [1, 2, 0, 1, 2, 2, 1, 3, 0, 2, 2, 1],
-        [3, 2, 4, 3, 1, 3, 2, 3, 4, 3, 2, 1],
-        [58, 61, 60, 55, 63, 59, 52],
+        [58, 61, 60, 55, 63, 59, 60],
         [*WHOLE, 6, 6, 6, 6, 6],
-        [*WHOLE, 2, *[0] * 10, 60, 2],
     ],
-    ids=["whole", "half", "one each", "about one", "irregular", "jitter", "slower", "no current answer"],
+    ids=["whole", "one each", "about one", "jitter", "slower"],
 )
 @pytest.mark.parametrize("latest", [None, 1])
-def test_a_last_step_with_its_usual_readings_gets_no_warning(counts, latest, predict):
-    assert predict("anomaly", pump_log(counts), latest)[1] == []
+def test_a_last_step_with_its_usual_readings_gets_an_answer(counts, latest, predict):
+    assert minutes_of(predict("anomaly", pump_log(counts), latest)[0])[-1] == len(counts) - 1
 
 
-@pytest.mark.parametrize(("values", "is_warned"), [(0, False), (2, True), (30, False)])
-def test_a_row_without_any_value_is_not_a_reading(values, is_warned, predict):
+def test_a_row_without_any_value_is_not_a_reading(predict):
     table = pump_log(WHOLE)
-    table.loc[len(table) - 60 + values :, ["current", "flow"]] = np.nan
-    assert len(predict("anomaly", table, latest=1)[1]) == is_warned
-
-
-def test_the_warning_does_not_recommend_a_step_that_has_lost_its_readings(predict):
-    (warning,) = predict("anomaly", pump_log([*WHOLE, 1, 2]), latest=2)[1]
-    assert "the step before it has too few as well" in warning
+    table.loc[len(table) - 58 :, ["current", "flow"]] = np.nan
+    assert minutes_of(predict("anomaly", table, latest=1)[0]) == [28]
 
 
 @pytest.mark.parametrize("name", ["forecast", "classes"])
-def test_other_models_use_the_unfinished_step_without_a_warning(name, predict):
-    (answer,), warnings = predict(name, pump_log([*WHOLE, 2]), latest=1)
-    assert (answer["time"], warnings) == (START + pd.Timedelta("30min"), [])
+def test_other_models_use_the_unfinished_step(name, predict):
+    answers, warnings = predict(name, pump_log([*WHOLE, 2]), latest=1)
+    assert (minutes_of(answers), warnings) == ([30], [])
 
 
 @pytest.mark.parametrize("latest", [None, 1])
-def test_the_warning_names_only_the_series_with_an_unfinished_step(latest, predict):
-    table = pd.concat([pump_log([4] * 30).assign(pump="a"), pump_log([*WHOLE, 4]).assign(pump="b")])
-    (warning,) = predict("pumps", table.sort_values("time"), latest)[1]
-    assert warning.startswith("b: the last step")
+def test_each_series_has_its_own_last_whole_step(latest, predict):
+    table = pd.concat([pump_log([4] * 31).assign(pump="a"), pump_log([*WHOLE, 4]).assign(pump="b")])
+    answers, _ = predict("pumps", table.sort_values("time"), latest)
+    last_minutes = dict(zip((each["series"] for each in answers), minutes_of(answers), strict=True))
+    assert last_minutes == {"a": 30, "b": 29}
 
 
-def test_latest_reads_a_whole_step_of_a_fast_log_for_the_comparison(predict):
-    assert len(predict("one step", pump_log([3000, 3000, 3000, 900]), latest=1)[1]) == 1
+def test_latest_reads_the_whole_steps_of_a_fast_log(predict):
+    table = pump_log([3000, 3000, 3000, 3000, 1500])
+    (answer,), _ = predict("one step", table, latest=1)
+    assert minutes_of([answer]) == [3]
+    assert answer["score"] == pytest.approx(predict("one step", table)[0][-1]["score"], rel=1e-4)
 
 
 @pytest.mark.parametrize(
     ("name", "hole"),
     [("anomaly", [0]), ("anomaly", [0] * 5), ("anomaly", [0] * 6 + [60] * 4), ("one step", [0] * 6)],
 )
-@pytest.mark.parametrize("latest", [None, 2])
-def test_the_warning_never_recommends_an_old_answer(name, hole, latest, predict):
-    (warning,) = predict(name, pump_log([*WHOLE, *hole, 2]), latest)[1]
-    assert warning.endswith(WAIT)
+def test_an_old_step_does_not_stand_in_for_the_last_whole_one(name, hole, predict):
+    table = pump_log([*WHOLE, *hole, 2])
+    assert predict(name, table, latest=1) == ([], [WAIT])
+    answers, warnings = predict(name, table)
+    assert minutes_of(answers)[-1] == 29
+    assert WAIT in warnings
+
+
+def test_a_log_whose_only_window_is_unfinished_gets_no_answer(predict):
+    assert predict("anomaly", pump_log([60, 60, 60, 60, 2])) == ([], [WAIT])
 
 
 @pytest.mark.parametrize(
-    ("end", "has_answer"),
+    ("end", "minutes"),
     [
-        ([2], True),
-        ([60], True),
-        ([0, 2], False),
-        ([0, 60, 2], True),
-        ([*[0] * 6, 60, 2], False),
-        ([*[0] * 6, *[60] * 4, 2], False),
-        ([*[0] * 6, *[60] * 5, 2], True),
+        ([2], [29]),
+        ([60], [30]),
+        ([0, 2], []),
+        ([0, 60, 2], [31]),
+        ([*[0] * 6, 60, 2], []),
+        ([*[0] * 6, *[60] * 5, 2], [40]),
     ],
 )
-def test_the_command_of_the_guide_gives_the_last_whole_step_or_nothing(end, has_answer, models, capsys):
-    (line,) = [each for each in command_lines(DOCS / "deploy/own-devices.md") if "--latest 2" in each]
-    flags, last_command = map(shlex.split, line.partition("readings.csv")[2].split("|"))
-    table = pump_log([*WHOLE, *end])
+def test_the_command_prints_the_last_whole_step_or_nothing(end, minutes, models, capsys):
     capsys.readouterr()
-    assert main(["predict", str(models["anomaly"]), write(table), *flags]) == 0
-    printed = "".join(each for each in capsys.readouterr().out.splitlines(True) if "WARNING |" not in each)
-    remaining = subprocess.run(last_command, input=printed, capture_output=True, text=True, check=True).stdout
-    answers = list(csv.reader(remaining.splitlines()))
-    assert len(answers) == has_answer
-    if has_answer:
-        newest_step = table["time"].max().floor("1min")
-        expected = federated.load(models["anomaly"]).predict(table[table["time"] < newest_step])[-1]
-        assert pd.Timestamp(answers[0][3]) == expected["time"] == newest_step - pd.Timedelta("1min")
-        assert float(answers[0][4]) == pytest.approx(expected["score"], rel=1e-4)
+    assert main(["predict", str(models["anomaly"]), write(pump_log([*WHOLE, *end])), "--latest", "1"]) == 0
+    lines = [each for each in capsys.readouterr().out.splitlines() if "WARNING |" not in each]
+    assert minutes_of({"time": pd.Timestamp(row["time"])} for row in csv.DictReader(lines)) == minutes

@@ -66,6 +66,8 @@ def read_new_windows(
 ) -> WindowSource:
     """Return the windows that get an answer, and log why the latest answer of a series may be wrong.
 
+    An anomaly model skips an unfinished last step of `resample`, since the mean of a few readings is noisy.
+
     Args:
         read: reads the new rows with some options.
         count: the number of latest rows or steps that need an answer, or 0 for all.
@@ -76,10 +78,13 @@ def read_new_windows(
         ValueError: the rows have no whole window.
     """
     step_of = partial(_grid_step, options=options)
+    needs_whole_steps = finds_anomalies and options.resample is not None
     if count:
-        least_steps = _LEAST_STEPS_READ if finds_anomalies else 0
         windows = latest.read_far_enough(
-            lambda rows: read(replace(options, latest=rows)), count, step_of, least_steps
+            lambda rows: read(replace(options, latest=rows)),
+            count + 1 if needs_whole_steps else count,
+            step_of,
+            _LEAST_STEPS_READ if needs_whole_steps else 0,
         )
     else:
         windows = read(options)
@@ -87,17 +92,25 @@ def read_new_windows(
     series = list(spans(windows.series))
     if not any(latest.has_earlier_rows(windows, span) for span in series):
         require_windows(windows, options, steps)
-    asked = series
-    if count:
-        asked = [latest.asked_positions(windows, span, count, step_of(windows)) for span in series]
-        latest.keep_asked_windows(windows, asked)
+    asked = []
+    skips_last_step = []
+    for span in series:
+        positions = latest.asked_positions(windows, span, count, step_of(windows)) if count else span
+        is_skipped = needs_whole_steps and _ends_in_unfinished_step(windows, span, positions)
+        if is_skipped:
+            windows.parts[positions.stop - 1] = LEFT_OUT
+        if is_skipped and count:
+            positions = latest.asked_positions(windows, span, count + 1, step_of(windows))
+        asked.append(positions)
+        skips_last_step.append(is_skipped)
+    latest.keep_asked_windows(windows, asked)
 
     for warning in _file_warnings(windows, options):
         logger.warning("%s", warning)
     names_by_warning = defaultdict(list)
     names = windows.series_names(np.flatnonzero(windows.is_first))
-    for name, span, positions in zip(names, series, asked, strict=True):
-        check = _SeriesCheck(windows, steps, span, positions, count, finds_anomalies)
+    for name, span, positions, is_skipped in zip(names, series, asked, skips_last_step, strict=True):
+        check = _SeriesCheck(windows, steps, span, positions, count, is_skipped)
         for warning in check.warnings(trained):
             names_by_warning[warning].append(name)
     for warning, affected in names_by_warning.items():
@@ -135,12 +148,13 @@ class _SeriesCheck:
     asked: slice
     #: the number of latest rows or steps that need an answer, or 0 for all
     count: int
-    finds_anomalies: bool
+    #: True if the last asked step has no answer only because it is unfinished
+    skips_last_step: bool
 
     @advisory("the latest answers")
     def warnings(self, trained: UsualSteps | None) -> Iterator[str]:
         answered = self.asked.start + np.flatnonzero(self.windows.parts[self.asked] != LEFT_OUT)
-        if not len(answered) and not self.count:  # another warning names the series
+        if not (len(answered) or self.count or self.skips_last_step):  # another warning names the series
             return
         last_answer = int(answered[-1]) if len(answered) else None
         yield from self._age_warnings(last_answer)
@@ -151,12 +165,15 @@ class _SeriesCheck:
         yield from self._step_warnings(window, trained)
         yield from self._overlap_warnings(window)
         yield from self._column_warnings(window)
-        yield from self._unfinished_step_warnings(last_answer)
 
     def _age_warnings(self, last_answer: int | None) -> Iterator[str]:
         """Yield a warning if the last row of the series gets no answer."""
         last_row = self.asked.stop - 1
         if last_answer == last_row:
+            return
+        if self.skips_last_step:
+            if last_answer != last_row - 1 or self.steps.is_gap[last_row]:
+                yield "the last step is unfinished, and the one before has no answer; wait for a whole step"
             return
         since_break = slice(max(self.span.start, last_row + 1 - self.windows.window), last_row + 1)
         break_kind = "gap" if self.steps.is_gap[since_break].any() else "repeated time"
@@ -232,33 +249,22 @@ class _SeriesCheck:
                 "windows, so the answers may differ from those for the whole file"
             )
 
-    def _unfinished_step_warnings(self, last_answer: int) -> Iterator[str]:
-        """Yield a warning if an anomaly model scores the mean of a few readings, which is unusually noisy."""
-        counts = self.windows.reading_counts
-        if counts is None or not self.finds_anomalies or last_answer != self.asked.stop - 1:
-            return
-        fewest = _usual_reading_count(counts[self.span.start : last_answer]) / 2
-        if not 0 < counts[last_answer] < fewest:  # a step without any value repeats the previous one
-            return
-        if self.count == 1:
-            advice = "pass --latest 2 or latest=2, and use the first of two answers"
-        elif self.windows.parts[last_answer - 1] == LEFT_OUT or self.steps.is_gap[last_answer]:
-            advice = "the step before it has no answer, so wait for the next step"
-        elif counts[last_answer - 1] < fewest:
-            advice = "the step before it has too few as well, so wait until the window has whole steps"
-        else:
-            advice = "use the answer before it, which is for the last whole step"
-        yield (
-            "the last step has far fewer readings than usual and seems unfinished, so its answer may be a "
-            f"false alarm; {advice}"
-        )
+
+def _ends_in_unfinished_step(windows: WindowSource, span: slice, asked: slice) -> bool:
+    """Return True if the last asked step of a series ends a window, and has fewer readings than usual."""
+    last = asked.stop - 1
+    if last < asked.start or windows.parts[last] == LEFT_OUT:
+        return False
+    counts = windows.reading_counts
+    assert counts is not None
+    return bool(counts[last] < _usual_reading_count(counts[span.start : last]))
 
 
-def _usual_reading_count(counts: Array) -> float:
+def _usual_reading_count(counts: Array) -> int:
     """Return the number of readings that three quarters of the recent steps reach, or 0 without any step.
 
     Empty steps do not count. Nor does the first step if there are others, since it may lack its beginning.
     """
     filled = counts[counts > 0]
     recent = filled[1:][-_COMPARED_STEPS:] if len(filled) > 1 else filled
-    return float(np.quantile(recent, 0.25)) if len(recent) else 0
+    return int(np.quantile(recent, 0.25, method="lower")) if len(recent) else 0

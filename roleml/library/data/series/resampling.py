@@ -96,10 +96,9 @@ def resample(readings: WindowSource, options: DataOptions, *, for_prediction: bo
     steps.row_parts = parts
     steps.is_empty = is_empty
     if for_prediction:
-        with OptionalSearch("the last step for missing readings"):
-            has_value = ~np.isnan(rows[:, readings.places_of_inputs]).all(axis=1)
-            step_of_reading = layout.of_readings(layout.filled)
-            steps.reading_counts = np.bincount(step_of_reading[has_value], minlength=len(grid))
+        has_value = ~np.isnan(rows[:, readings.places_of_inputs]).all(axis=1)
+        step_of_reading = layout.of_readings(layout.filled)
+        steps.reading_counts = np.bincount(step_of_reading[has_value], minlength=len(grid))
         steps.overlaps = np.zeros(len(grid), int)
         with OptionalSearch("the clocks"):
             steps.overlaps[layout.filled] = np.add.reduceat(find_overlaps(readings), layout.first, dtype=int)
