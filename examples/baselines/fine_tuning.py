@@ -9,8 +9,6 @@ from roleml.library.algorithms import Algorithm, LocalTraining
 
 
 class FineTunedFedAvg(Algorithm):
-    personalizes_before_tests = True
-
     def __init__(self, tuning_passes: int = 5) -> None:
         self.tuning_passes = tuning_passes
 

@@ -19,7 +19,6 @@ from roleml.library.algorithms import Algorithm, LocalTraining
 
 class PerFedAvg(Algorithm):
     needs_hooks = True
-    personalizes_before_tests = True
 
     def __init__(self, alpha: float = 0.01) -> None:
         self.alpha = alpha

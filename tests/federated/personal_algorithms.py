@@ -25,8 +25,6 @@ class Declared(Undeclared):
 
 
 class FineTuned(Algorithm):
-    personalizes_before_tests = True
-
     def personalize_copy(self, local):
         local.train()
         local.train()

@@ -150,7 +150,9 @@ class Algorithm:
     """
 
     personalizes_before_tests = False
-    """True if clients call `personalize_copy`. Their scores then choose the round, and its models are saved.
+    """True if clients call `personalize_copy`, which is the default of a class that overrides that method.
+
+    Their scores then choose the round, and its models are saved.
 
     For these four flags, only the value True counts. A subclass may use their names for something else.
     """
@@ -166,6 +168,13 @@ class Algorithm:
 
     #: the attributes after the constructor, each with its length
     _initial_attributes: Mapping[str, tuple[Any, int | None]] | None = None
+
+    def __init_subclass__(cls, **arguments: Any) -> None:
+        super().__init_subclass__(**arguments)
+        bases = (each for each in cls.__mro__ if each is not Algorithm)
+        is_declared = any("personalizes_before_tests" in vars(each) for each in bases)
+        if not is_declared and cls.personalize_copy is not Algorithm.personalize_copy:
+            cls.personalizes_before_tests = True
 
     def require_hooks(self, model: type) -> None:
         """Raise TypeError if this algorithm cannot train models of the given class."""
@@ -225,7 +234,7 @@ class Algorithm:
     def personalize_copy(self, local: LocalTraining) -> None:
         """Turn `local.model`, the model that is being tested, into this client's personal model.
 
-        With `personalizes_before_tests`, a client calls this before each validation and test, and before its
+        If a subclass overrides this, a client calls it before each validation and test, and before its
         model is stored. `local.train` trains for one whole epoch, with a new optimiser and the run's first
         rate, or the peak of its warm-up. The client then restores its model and its order of samples. `self`
         is a copy, which is dropped.

@@ -181,19 +181,12 @@ def warn_of_unset_personal_model(algorithm: Algorithm) -> None:
 
 
 def _check_personalization(algorithm: Algorithm) -> None:
-    """Raise TypeError for `personalizes_before_tests` without its method. Warn of the method alone."""
+    """Raise TypeError for `personalizes_before_tests` without its method."""
     cls = type(algorithm)
-    if _inherits(cls, "personalize_copy"):
-        if personalizes(algorithm):
-            raise TypeError(
-                f"{cls.__qualname__} declares 'personalizes_before_tests'; give it the method "
-                "'personalize_copy(self, local)'"
-            )
-    elif not _is_set(algorithm, "personalizes_before_tests"):
-        warn_once(
-            logger,
-            f"clients do not call {cls.__qualname__}.personalize_copy before their tests; declare "
-            "'personalizes_before_tests = True' if they should, and else False",
+    if personalizes(algorithm) and _inherits(cls, "personalize_copy"):
+        raise TypeError(
+            f"{cls.__qualname__} declares 'personalizes_before_tests'; give it the method "
+            "'personalize_copy(self, local)'"
         )
 
 

@@ -60,7 +60,7 @@ class Personalization(LocalTrainer):
         """
         self._client._require_personalizable(data)
         algorithm = self._copy_algorithm(spec)
-        self._role.require(personalizes(algorithm), f"{spec['type']!r} lacks 'personalizes_before_tests'")
+        self._role.require(personalizes(algorithm), f"{spec['type']!r} does not use 'personalize_copy'")
         algorithm.require_hooks(type(model))
         if count_samples(data) == 0:
             return

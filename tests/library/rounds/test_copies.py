@@ -37,7 +37,8 @@ HARMLESS_QUESTIONS = {
     "experiments.checks.start_order._acts_at_start",
     "library.algorithms.registry._inherits",  # finds missing and misspelt methods, to tell the user
     "library.data.generic.templates.reader_of",  # calls an overridden `take`, and else does the same faster
-    "library.mergers.robust.why_plain_mean",  # leaves out a warning that may be untrue of another rule
+    "library.algorithms.base.__init_subclass__",  # calls a method that the base class does not implement
+    "library.mergers.robust.why_plain_mean",  # leaves out an objection that may be untrue of another rule
     "library.models.torch.base._constructor_signature",  # the inherited one passes on options
 }
 

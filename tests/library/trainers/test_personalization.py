@@ -283,14 +283,27 @@ def test_a_mistake_is_explained(algorithm: type, reason: str) -> None:
         train(algorithm, model)
 
 
-def test_a_method_of_the_same_name_in_an_earlier_subclass_is_not_called(caplog: Any) -> None:
-    class Earlier(Algorithm):
+def test_the_method_is_called_without_a_declaration() -> None:
+    class Zeroing:
+        def personalize_copy(self, local: Any) -> None:
+            local.model.set_params({name: 0 * each for name, each in local.model.get_params().items()})
+
+    class Undeclared(Zeroing, Algorithm):
+        pass
+
+    assert train(Undeclared, rounds=1).result["clients.test_loss"] == pytest.approx(np.log(3))
+
+
+def test_a_declaration_turns_the_method_off_also_in_subclasses() -> None:
+    class Off(Algorithm):
+        personalizes_before_tests = False
+
+    class Earlier(Off):
         def personalize_copy(self) -> None:  # type: ignore[override]
             raise AssertionError
 
     run = train(Earlier, rounds=1)
     assert run.result["clients.test_loss"] == train("fedavg", rounds=1).result["clients.test_loss"]
-    assert "declare 'personalizes_before_tests = True'" in caplog.text
 
 
 @pytest.mark.parametrize(
