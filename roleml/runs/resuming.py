@@ -33,6 +33,7 @@ _SCHEDULED = ("lr", "epochs", "num_epochs")
 #: the options that may be data in the user's program, such as arrays
 _DATA_OPTIONS = ("data", "validation", "test")
 _COMMANDS = ("experiment", "commands")
+_TRIMMED_SHARE = ("merger", "constructor_args", "beta")
 #: the number of changed files that an error lists
 _MOST_NAMED_FILES = 5
 
@@ -167,6 +168,8 @@ class Saved:
                 continue  # a solver's rounds stay the same, and only end later
             if is_newly_named_encoding(names[-1], *values):
                 continue
+            if names[-3:] == _TRIMMED_SHARE and values[1] == 0:
+                continue  # a run whose 'beta' has trimmed nothing can only go on with 0
             if names[-1] == "seed" and self.seed != now.seed:
                 continue
             if _is_written_default(now.settings, names, values, defaults):

@@ -10,9 +10,11 @@ import numpy as np
 import pytest
 
 from roleml import federated
+from roleml.core.builders.errors import ConfigError
 from roleml.library.data import data, read, reader_choice
 from roleml.library.data.common.cache import Cache
 from roleml.library.data.tables import file_ends
+from roleml.library.mergers.robust import TrimmedMean
 from roleml.shared.usage import CommandError
 
 pytestmark = [pytest.mark.slow, pytest.mark.extra]
@@ -104,6 +106,19 @@ def test_a_run_with_a_guessed_encoding_resumes_once_it_is_named(model, monkeypat
     assert continued.folder == begun.folder
     whole = train(2, model=model, encoding="cp1252", checkpoint="other")
     np.testing.assert_array_equal(*(run.predict_proba("clinics/north.csv") for run in (continued, whole)))
+
+
+def test_a_trimmed_mean_that_has_trimmed_nothing_resumes_as_the_plain_mean(monkeypatch):
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(TrimmedMean, "why_plain_mean", lambda *_: None)
+        begun = train(1, merger="trimmed-mean")
+    with pytest.raises(ConfigError, match="the trimmed mean of 2 models trims nothing"):
+        train(2, merger="trimmed-mean")
+    continued = train(2, merger={"type": "trimmed-mean", "options": {"beta": 0}})
+    assert continued.folder == begun.folder
+    averaged = train(2, checkpoint="other")  # the clients are equally large
+    both = (run.predict_proba("clinics/north.csv") for run in (continued, averaged))
+    np.testing.assert_allclose(*both, atol=0.01)
 
 
 @pytest.mark.parametrize(("model", "is_read"), [("mlp", False), ("mlp", True), ("trees", False)])

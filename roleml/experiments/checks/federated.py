@@ -217,9 +217,12 @@ class _CoordinatorCheck:
             robust = self._call_or_report(aggregator, partial(cls, **merger.constructor_args))
             if robust is None:
                 return False
-            warning = robust.why_plain_mean(quorum)
-            if warning is not None:
-                self._check.warn(aggregator.path, warning, Code.ROUNDS)
+            reason = robust.why_plain_mean(quorum)
+            if reason and cls is TrimmedMean:
+                self._error(aggregator, reason)
+                return False
+            if reason:
+                self._check.warn(aggregator.path, reason, Code.ROUNDS)
         if issubclass(cls, MultiKrum):
             krum: Any = self._call_or_report(aggregator, partial(cls, **merger.constructor_args))
             if krum is None:

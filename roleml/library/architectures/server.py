@@ -11,7 +11,7 @@ from typing import Any
 
 from roleml.library.architectures.base import FEATURES, Architecture, RoundShape
 from roleml.library.architectures.setup import ClientNames, Setup
-from roleml.library.mergers.robust import MultiKrum, merger_factory
+from roleml.library.mergers.robust import MultiKrum, is_strict, merger_factory, models_needed_by
 from roleml.library.rounds.clients.participation import Participation
 from roleml.shared.errors import option_error
 from roleml.shared.shares import share_of
@@ -37,8 +37,8 @@ class Server(Architecture):
             raise option_error(
                 "per_round", f"is {share}, which selects none of the {len(names)} clients; write 1 or more"
             )
-        for_krum = _answers_for_krum(setup)
-        quorum = {"at_least": for_krum} if for_krum else {}
+        for_merger = _answers_for_merger(setup)
+        quorum = {"at_least": for_merger} if for_merger else {}
         server = {
             "client-selector": "random-selector",
             "configurator": setup.role(
@@ -55,30 +55,31 @@ class Server(Architecture):
         }
 
 
-def _answers_for_krum(setup: Setup) -> int | None:
-    """Return the `at_least` that Krum needs, or None if the user's value or half of the cohort holds.
+def _answers_for_merger(setup: Setup) -> int | None:
+    """Return the `at_least` that Krum or a trimmed mean needs, or None to keep the user's or the usual one.
 
     Raises:
         ValueError: a round has fewer answers than Krum needs.
     """
     make_merger = merger_factory(setup.options.get("merger"))
     merger = make_merger and make_merger()
-    if not isinstance(merger, MultiKrum) or "at_least" in setup.options:
+    if not is_strict(merger) or "at_least" in setup.options:
         return None
+    least = models_needed_by(merger)
     participation = Participation(setup.per_round or 1.0, setup.options.get("enough"))
     if setup.clients.names is not None:
         cohort = participation.cohort_size(len(setup.clients.names))
     elif isinstance(setup.per_round, int):
         cohort = setup.per_round
-    else:  # the number of sites is not known yet
-        return merger.least
+    else:  # the number of sites is not known yet. The first round names a `beta` that suits it
+        return least if isinstance(merger, MultiKrum) else None
     enough, usual = participation.quorum_sizes(cohort)
-    if enough < merger.least:
+    if enough < least and isinstance(merger, MultiKrum):
         raise ValueError(
-            f"Krum needs {merger.least} models to tolerate {merger.f} bad ones, and a round has {enough}; "
+            f"Krum needs {least} models to tolerate {merger.f} bad ones, and a round has {enough}; "
             "let more clients answer in each round, or use the merger 'median'"
         )
-    return merger.least if usual < merger.least else None
+    return least if usual < least <= enough else None
 
 
 def aggregator_role(merger: Any = None, optimizer: Any = None) -> dict[str, Any]:

@@ -70,7 +70,7 @@ class RobustMerger(ValueMerger[Model, dict[str, Any]]):
         return {name: as_like(array, self._first[name]) for name, array in self._merged().items()}
 
     def why_plain_mean(self, models: int) -> str | None:
-        """Return a warning if so few models are merged into their plain mean, and else None."""
+        """Return the cause and the remedy if so few models would give their plain mean, and else None."""
         return None
 
     def _merged(self) -> dict[str, Array]:
@@ -120,7 +120,7 @@ class TrimmedMean(RobustMerger):
     def __init__(self, beta: float = 0.1) -> None:
         """
         Args:
-            beta: the share of the values that is removed at each end.
+            beta: the share of the values that is removed at each end. With 0, the result is the plain mean.
 
         Raises:
             ValueError: `beta` is below 0, or 0.5 or more.
@@ -129,6 +129,12 @@ class TrimmedMean(RobustMerger):
         if not 0 <= beta < 0.5:
             raise ValueError(f"beta must be at least 0 and below 0.5, not {beta}: it is cut off at both ends")
         self.beta = beta
+
+    def merge(self) -> dict[str, Any]:
+        """Return the merged model, or `{}` without any. Raise ValueError if `beta` would trim nothing."""
+        if self._models and (reason := self.why_plain_mean(len(self._models))):
+            raise ValueError(reason)
+        return super().merge()
 
     def why_plain_mean(self, models: int) -> str | None:
         has_own_rule = type(self)._along is not TrimmedMean._along
@@ -139,7 +145,7 @@ class TrimmedMean(RobustMerger):
             advice += f", or raise its option 'beta' to {math.ceil(1000 / models) / 1000:g}"
         return (
             f"with beta={self.beta:g}, the trimmed mean of {counted(models, 'model')} trims nothing, so it "
-            f"tolerates no bad one; {advice}"
+            f"tolerates no bad one; {advice}. For the plain mean, write 'beta: 0'"
         )
 
     def __number_trimmed(self, models: int) -> int:
@@ -246,6 +252,13 @@ def models_needed_by(merger: object) -> int:
     if isinstance(merger, TrimmedMean) and merger.beta:
         return _least_for_trimming(merger.beta)
     return merger.least if isinstance(merger, MultiKrum) else 3
+
+
+def is_strict(merger: object) -> bool:
+    """Return True if a merger raises an error for fewer models than `models_needed_by` gives."""
+    if isinstance(merger, TrimmedMean):
+        return merger.why_plain_mean(1) is not None
+    return isinstance(merger, MultiKrum)
 
 
 def _least_for_trimming(beta: float) -> int:

@@ -66,11 +66,13 @@ def test_a_merger_of_single_numbers_is_warned_of_top_k(cls: type) -> None:
     ]
 
 
-def test_a_merger_that_would_take_the_plain_mean_of_a_quorum_is_warned_of() -> None:
+def test_a_merger_that_would_take_the_plain_mean_of_a_quorum_is_reported() -> None:
     assert found(TrimmedMean, clients=1.0) == [
-        "warning aggregator: with beta=0.1, the trimmed mean of 6 models trims nothing, so it tolerates no "
-        "bad one; let at least 10 clients answer in each round, or raise its option 'beta' to 0.167"
+        "error aggregator: with beta=0.1, the trimmed mean of 6 models trims nothing, so it tolerates no "
+        "bad one; let at least 10 clients answer in each round, or raise its option 'beta' to 0.167. "
+        "For the plain mean, write 'beta: 0'"
     ]
+    assert found({"class": TrimmedMean, "constructor_args": {"beta": 0}}, clients=1.0) == []
     advised = {"class": TrimmedMean, "constructor_args": {"beta": 0.167}}
     assert found(advised, clients=1.0) == found(CoordinateMedian, clients=3) == []
     assert "of 5 models trims nothing" in found(advised, clients=1.0, enough=5)[0]

@@ -168,3 +168,9 @@ def test_an_own_architecture_gets_what_the_server_gets_and_refuses_what_it_does_
     assert federated.load(own.folder).predict(x) == federated.load(server.folder).predict(x)
     with pytest.raises(ConfigError, match=r"does not work in Plain: .*'noise' is not in 'supports'"):
         config_of(Plain, epsilon=8)
+
+
+@pytest.mark.parametrize(("beta", "clients", "at_least"), [(0.1, 12, 10), (0.1, 20, None), (0, 6, None)])
+def test_a_round_waits_for_the_models_that_a_trimmed_mean_needs(beta, clients, at_least):
+    config = config_of("server", clients=clients, merger={"type": "trimmed-mean", "options": {"beta": beta}})
+    assert config["roles"]["server"]["coordinator"]["options"].get("at_least") == at_least

@@ -47,7 +47,7 @@ def test_the_median_is_taken_for_each_parameter(n: int) -> None:
 
 @pytest.mark.parametrize(
     ("n", "beta", "cut"),
-    [(9, 0.1, 0), (10, 0.1, 1), (9, 0.3, 2), (3, 0.49, 1), (5, 0.0, 0), (100, 0.29, 29), (2, 0.5 - 1e-16, 0)],
+    [(10, 0.1, 1), (9, 0.3, 2), (3, 0.49, 1), (5, 0.0, 0), (100, 0.29, 29), (4, 0.5 - 1e-16, 1)],
 )
 def test_the_trimmed_mean_leaves_out_a_share_at_both_ends(n: int, beta: float, cut: int) -> None:
     values = models(n)
@@ -198,7 +198,17 @@ class Shrunk(TrimmedMean):
         return stacked.min(axis=0) / 2
 
 
-@pytest.mark.parametrize("make", [CoordinateMedian, TrimmedMean, lambda: TrimmedMean(beta=0.25), Shrunk])
+@pytest.mark.parametrize(("beta", "least"), [(0.1, 10), (0.25, 4), (0.49, 3)])
+def test_a_trimmed_mean_that_would_trim_nothing_raises(beta: float, least: int) -> None:
+    for n in range(1, least):
+        with pytest.raises(ValueError, match=f"trims nothing.*at least {least} clients.*'beta: 0'"):
+            merged(TrimmedMean(beta), models(n))
+    values = models(least)
+    expected = np.sort(list(map(flat, values)), axis=0)[1:-1].mean(axis=0)
+    assert flat(merged(TrimmedMean(beta), values)) == pytest.approx(expected, abs=1e-6)
+
+
+@pytest.mark.parametrize("make", [CoordinateMedian, Shrunk])
 @pytest.mark.parametrize("n", [1, 2, 3, 4, 9, 10])
 def test_a_merger_warns_exactly_if_it_gives_the_plain_mean(
     make: Make, n: int, caplog: pytest.LogCaptureFixture
