@@ -160,6 +160,25 @@ def test_augment_adds_noise_only_to_the_input_and_refuses_to_move_it_alone() -> 
         read((IMAGES, MASKS), augment=[transforms.RandomHorizontalFlip()]).batches()
 
 
+@pytest.mark.parametrize(
+    "transforms", [["RandomHorizontalFlip"], ["RandAugment"], {"test": [{"RandomRotation": {"degrees": 9}}]}]
+)
+@pytest.mark.parametrize("as_dataset", [False, True])
+def test_transforms_that_move_images_without_their_masks_stop_a_run(
+    transforms: Any, as_dataset: bool
+) -> None:
+    data = TensorDataset(torch.as_tensor(IMAGES), torch.as_tensor(MASKS)) if as_dataset else (IMAGES, MASKS)
+    with pytest.raises(ValueError, match=r"'transforms' has Rand\w+, which would move the samples"):
+        train(nn.Conv2d(1, 2, 1), data, transforms=transforms, rounds=1)
+    with pytest.raises(ValueError, match="use 'augment'"):
+        read(data, transforms=transforms, test=0.2).batches(part="test")
+
+
+def test_transforms_may_change_the_colours_of_images_with_masks() -> None:
+    data = read((IMAGES, MASKS), transforms=["GaussianNoise"])
+    assert np.array_equal(data.arrays("train")[1], MASKS[data.indices("train")])
+
+
 def test_a_loss_gets_a_column_of_labels_if_it_would_broadcast_a_row() -> None:
     run = train(
         nn.Linear(4, 1), (X, X[:, :1]), loss=lambda out, y: (out - y).square().mean(), rounds=5, lr=0.2

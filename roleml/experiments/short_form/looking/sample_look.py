@@ -10,7 +10,7 @@ from roleml.experiments.short_form.looking.models import framework_for, rehearse
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.common.options import DIVISION, HIDES_RARE_NAMES, IN_STEPS, OF_FILES, REBATCHED_PARTS
 from roleml.library.data.common.time_steps import canonical_step
-from roleml.library.data.divided_data import axis_error
+from roleml.library.data.divided_data import axis_error, mask_error
 from roleml.library.frameworks.table import arguments_found_by_trial, framework_of
 
 #: the options that a new run must share with a stored model in order to inherit its format
@@ -24,7 +24,7 @@ def format_of_sample(plan: Plan) -> SampleFormat:
     """Return the decisions of a plan whose data are on this machine. This tries a torch module on them."""
     data = plan.data
     assert data is not None
-    if error := axis_error(data):  # the sites get these scales
+    if error := axis_error(data) or mask_error(data):  # the sites get these scales and transforms
         raise ValueError(error)
     # the schema has the classes
     not_guessed = {*plan.given, *DIVISION, "source", "schema", "classes", IN_STEPS, HIDES_RARE_NAMES}

@@ -10,6 +10,7 @@ import numpy as np
 from roleml.library.data.common.mask_augmentation import (
     augment_with_target,
     is_image_target,
+    misalignment_error,
     misalignment_warnings,
 )
 from roleml.library.data.common.options import DataOptions, listed
@@ -67,8 +68,14 @@ class BatchTransform:
         target mask.
         """
         if is_image_target(sample_shape, label_shape):
-            return misalignment_warnings(self._transforms, self._augment_count)
+            return misalignment_warnings(self._transforms[: self._augment_count])
         return []
+
+    def mask_error(self, sample_shape: tuple[int, ...], label_shape: tuple[int, ...]) -> str:
+        """Return the error that `transforms` would move such samples without their target images, or ""."""
+        if is_image_target(sample_shape, label_shape):
+            return misalignment_error(self._transforms[self._augment_count :])
+        return ""
 
     def __call__(self, x: Array) -> Array:
         """Apply the transforms to each sample of the batch `x`, and normalise the result."""

@@ -54,31 +54,35 @@ def augment_with_target(
     return image.reshape(image.shape[-x.ndim :]), target.reshape(target.shape[-y.ndim :])
 
 
-def misalignment_warnings(transforms: Sequence[Any], augment_count: int) -> list[str]:
-    """Return warnings about transforms that may move an image's pixels but not those of its target mask.
+def misalignment_error(transforms: Sequence[Any]) -> str:
+    """Return the error that the option `transforms` would move images without their masks, or ""."""
+    for transform in transforms:
+        for name in _transform_names(transform):
+            if _GEOMETRIC_TRANSFORMS.search(name) or _POLICIES.search(name):
+                return (
+                    f"'transforms' has {name}, which would move the samples and not their targets; use "
+                    "'augment', which moves both, or transform both in your dataset"
+                )
+    return ""
 
-    The first `augment_count` transforms come from the option `augment`, and the rest from `transforms`.
+
+def misalignment_warnings(augmentations: Sequence[Any]) -> list[str]:
+    """Return warnings about transforms of `augment` that may move an image's pixels but not its mask's.
 
     Raises:
-        ValueError: a transform of `augment` moves the pixels of the samples alone.
+        ValueError: one of them is known to move the pixels of the samples alone.
     """
     warnings = []
-    for at, transform in enumerate(transforms):
+    for transform in augmentations:
         names = list(_transform_names(transform))
         moves = any(map(_GEOMETRIC_TRANSFORMS.search, names))
-        if at >= augment_count:
-            if moves:
-                warnings.append(
-                    f"'transforms' has {names[0]}, which moves the samples but not their targets; use "
-                    "'augment', which moves both"
-                )
-        elif any(map(_POLICIES.search, names)) or (moves and not _is_v2(transform)):
+        if any(map(_POLICIES.search, names)) or (moves and not _is_v2(transform)):
             raise option_error(
                 "augment",
                 f"has {names[0]}, which would move the samples and not their targets; use single "
                 "transforms of torchvision.transforms.v2, or transform both in your dataset",
             )
-        elif not _is_v2(transform):
+        if not _is_v2(transform):
             warnings.append(
                 f"'augment' has {names[0]}, which gets the samples without their targets; if it moves "
                 "pixels, transform both in your dataset"
