@@ -37,6 +37,7 @@ from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.caveats import CaveatKind
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.floors import FLOORS
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.reading.reader import Run
 from roleml.shared.named import as_plain
 from roleml.shared.usage import CommandError
@@ -380,10 +381,65 @@ def test_an_open_run_adds_up_the_comparisons_of_its_groups(tmp_path, monkeypatch
     assert CaveatKind.COMPARED_ON_TRAINED_ROWS in {caveat.kind for caveat in second.caveats}
 
 
-def test_without_a_condition_a_bad_model_is_delivered_with_a_warning(plain_nights):
+@pytest.mark.parametrize("fixture", ["plain_nights", "nights"])
+def test_by_default_a_model_that_is_clearly_worse_is_held_back(fixture, request):
+    nights = request.getfixturevalue(fixture)
+    first = nights.run(STATE, deliver_if=None)
+    second = nights.run(STATE | {"rounds": 1, "lr": 1e-6}, deliver_if=None)
+    paired_test = stats.ttest_rel(nights.values(second, "state"), nights.values(first, "state"))
+    assert paired_test.confidence_interval().high < 0
+    assert "it is worse than the model in use, from run 1" in second.view.held_back
+    assert nights.in_use() == 1
+    nights.run(STATE, deliver_if=None)
+    assert nights.in_use() == 3
+
+
+def test_by_default_a_model_that_is_worse_than_the_baseline_is_held_back(plain_nights):
     night = plain_nights.run(LIFE | RUINOUS, deliver_if=None)
-    assert plain_nights.in_use() == 1
-    assert any("add 'deliver_if: not-worse'" in warning for warning in night.run.warnings)
+    assert "clearly worse than a constant prediction" in night.view.held_back
+    assert plain_nights.in_use() is None
+
+
+def test_always_delivers_a_bad_model_without_a_comparison(plain_nights):
+    plain_nights.run(LIFE)
+    night = plain_nights.run(LIFE | RUINOUS, deliver_if="always")
+    assert plain_nights.in_use() == 2
+    assert "comparison" not in night.run.returned
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        (STATE, "that model predicts life"),
+        (LIFE | {"test": 0}, "cannot compare models without a final test"),
+        (LIFE | {"architecture": "gossip"}, "cannot compare the models of gossip"),
+        (LIFE | {"model": "trees", "epochs": None}, "cannot compare boosted trees"),
+    ],
+)
+def test_by_default_a_model_that_cannot_be_compared_is_delivered(plain_nights, options, reason):
+    plain_nights.run(LIFE)
+    plain_nights.run(options, deliver_if=None)
+    assert plain_nights.in_use() == 2
+    assert any("delivered without a comparison" in line and reason in line for line in plain_nights.said)
+
+
+def test_by_default_a_model_is_delivered_if_the_sites_lack_a_column_of_the_model_in_use(plain_nights):
+    plain_nights.run(LIFE)
+    for name, table in plain_nights.tables.items():
+        table.drop(columns="shake").to_csv(plain_nights.folder / f"{name}.csv", index=False)
+    plain_nights.run(LIFE | {"columns": ["heat"]}, deliver_if=None)
+    assert plain_nights.in_use() == 2
+
+
+def test_only_the_default_lets_a_run_wait_for_a_hub_that_is_offline(plain_nights, place, monkeypatch):
+    def fail(*_):
+        raise MsgConnectionError("the hub is offline")
+
+    monkeypatch.setattr(place.alice, "get_model_in_use", fail)
+    assert plain_nights.prepare(LIFE, deliver_if=None).study.in_use is None
+    assert any("without a comparison" in line and "offline" in line for line in plain_nights.said)
+    with pytest.raises(MsgConnectionError):
+        plain_nights.prepare(LIFE)
 
 
 def test_a_model_for_another_target_cannot_be_compared(plain_nights, place):
@@ -415,12 +471,14 @@ def test_the_warning_that_a_model_will_be_held_back_follows_set(plain_nights):
     for fleet, settings, is_held_back in [
         ({"deliver_if": "not-worse"}, {"fleet.deliver_if": None}, False),
         ({"deliver_if": "not-worse"}, {"deliver_if": None}, False),
+        ({"deliver_if": "not-worse"}, {"deliver_if": "always"}, False),
         ({"deliver_if": "not-worse"}, {"fleet.deliver_as": "other"}, False),
         ({"deliver_if": "manual"}, {"fleet.deliver_if": "not-worse"}, True),
         ({}, {"fleet.deliver_if": "not-worse"}, True),
     ]:
         study, said = prepared_from_file(plain_nights, {}, fleet, settings)
-        assert ("will be held back" in "".join(said)) == (study.in_use is not None) == is_held_back, settings
+        needs_comparison = study.fleet.deliver_if == "not-worse" and study.in_use is not None
+        assert ("will be held back" in "".join(said)) == needs_comparison == is_held_back, settings
 
 
 @pytest.mark.parametrize(
@@ -494,6 +552,8 @@ def test_the_model_in_use_keeps_its_own_code_if_the_site_trusts_it(plain_nights)
     unsigned = nights.prepare(LIFE)
     refusal = judge_run(nights.sites.settings("north", trust), QUEUED, unsigned)
     assert "cannot test the model in use, from run 1: nightly_net.Net is not allowed here" in refusal
+    by_default = nights.prepare(LIFE, deliver_if=None)
+    assert judge_run(nights.sites.settings("north", trust), QUEUED, by_default).delivers == "wear"
     signed = nights.prepare(LIFE, key)
     assert "it has no key of alice" in judge_run(nights.sites.settings("north", {}), QUEUED, signed)
     public_key(nights.folder / "user-keys", "other")
@@ -570,6 +630,19 @@ FORGOTTEN = "its test has no samples of 'worn', which the model may have forgott
         ({"accuracy": 0.1}, None, {"clients.val_accuracy": 0.99}, "its final test has failed"),
         ("not-worse", None, None, "the hub cannot read its scores"),
         ("not-worse", None, TESTED, ""),
+        ("not-found-worse", IN_USE, None, ""),
+        ("not-found-worse", IN_USE, {}, ""),
+        ("not-found-worse", IN_USE, TESTED, ""),
+        (["not-found-worse", {"accuracy": 0.5}], IN_USE, TESTED, ""),
+        (["not-found-worse", {"accuracy": 0.5}], None, None, "the hub cannot read its scores"),
+        ("always", None, {**TESTED, "clients.test_loss": float("nan")}, ""),
+        (None, None, {**TESTED, "clients.test_loss": float("nan")}, ""),  # as a stored run has it
+        (
+            "not-found-worse",
+            None,
+            {**TESTED, "clients.test_loss": float("nan")},
+            "its loss is nan, so it cannot be compared with the baseline",
+        ),
         ("all-classes", None, TESTED, "its test has not counted the classes"),
         *(
             ("all-classes", None, {**TESTED, "clients.test_confusion": confusion}, reason)
@@ -669,6 +742,7 @@ NOISE = {"updates": [{"clip": {"norm": 1}}, {"noise": {"multiplier": 1}}]}
         ({"model": "trees"}, {"deliver_if": "all-classes"}, "cannot check boosted trees"),
         ({"test": 0}, {"deliver_if": "all-classes"}, "needs a final test"),
         ({}, {"deliver_if": []}, "is empty"),
+        ({}, {"deliver_if": ["always", "manual"]}, "always"),
         ({}, {"deliver_if": {"accuracy": "high"}}, "expected a number"),
         ({}, {"deliver_if": {"accuracy": 90}}, "from 0 to 1"),
         ({}, {"deliver_if": {"mae": 3}}, "has only loss, accuracy"),

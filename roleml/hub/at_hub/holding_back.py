@@ -26,15 +26,17 @@ _ERRORS = ("loss", "mae", "rmse")
 def unmet_conditions(ticket: Ticket, results: Path) -> list[Objection]:
     """Return the reasons why the model in the folder `results` must not be delivered.
 
-    A condition that cannot be checked is not met.
+    A condition that cannot be checked is not met, except for `not-found-worse`.
     """
     gate = Gate.of(ticket.fleet)
     objections: list[Objection] = []
-    if gate.needs_test:
+    if gate.needs_test or gate.compares:
         try:
             objections += _objections_of_test(gate, ticket.in_use, results)
         except OSError, ValueError, TypeError, RecursionError:
             objections.append(Objection(HoldCode.NO_TEST, "the hub cannot read its scores"))
+    if not gate.needs_test:
+        objections = [each for each in objections if each.code is not HoldCode.NO_TEST]
     if gate.is_manual:
         objections.append(Objection(HoldCode.MANUAL, "'deliver_if' asks for a manual release"))
     return objections
@@ -54,9 +56,9 @@ def _objections_of_test(gate: Gate, in_use: ComparedModel | None, results: Path)
     tested = scores.headline
     paired = PairedScores.of(result)
     objections = [Objection(HoldCode.LIMIT_MISSED, text) for text in _missed_limits(gate, tested)]
-    if gate.not_worse:
+    if gate.compares:
         objections += _objections_of_baseline(tested)
-    if in_use is not None:
+    if in_use is not None and (gate.not_worse or (paired is not None and paired.is_worse)):
         objections += _objections_of_comparison(in_use, paired)
     if objections and paired is not None:
         code, text = objections.pop()

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.hub.at_user.delivered_model import DeliveredModel
-from roleml.hub.common.gate import ComparedModel
+from roleml.hub.common.gate import ComparedModel, Gate
 from roleml.hub.common.signatures import sign
 from roleml.hub.common.submission import Study, Submission, name_of_weights
 from roleml.library.data.common.options import OF_FILES
@@ -42,6 +42,8 @@ def with_comparison(submission: Submission, in_use: DeliveredModel, key_file: Pa
     is_own = key_file is not None and sign(earlier.content, key_file) == earlier.signature
     # The hub could invent a model in use. So a signature never covers code that the user has not signed.
     may_name_code = is_own or key_file is None
+    if key_file is None and earlier.signature and not Gate.of(study.fleet).not_worse:
+        may_name_code = False  # the sites would refuse the whole run for that code
     obstacle = _other_task(study, in_use) or _other_code(study, in_use, may_name_code=may_name_code)
     if obstacle:
         study = replace(study, in_use=replace(compared, obstacle=obstacle))

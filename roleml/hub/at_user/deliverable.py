@@ -53,18 +53,13 @@ def with_limited_scores(options: Mapping[str, Any], gate: Gate) -> dict[str, Any
 
 def _check_conditions(study: Study) -> None:
     """Raise CommandError if `deliver_if` has a condition that the run can never meet."""
-    if study.fleet.deliver_if is None:
-        return
     gate = Gate.of(study.fleet)
-    if not (gate.is_manual or gate.needs_test):
+    is_word = isinstance(study.fleet.deliver_if, str)
+    if not (is_word or gate.is_manual or gate.needs_test or gate.compares):
         raise CommandError(
-            "'deliver_if' is empty; write not-worse, manual, or a limit such as {accuracy: 0.9}"
+            "'deliver_if' is empty; write always, not-worse, manual, or a limit such as {accuracy: 0.9}"
         )
-    is_trees = value_at(study.predictor, "model", "class") == "trees"
-    has_test = any(options_of(role).get("test_at_clients") for role in roles_in(study.config))
-    if is_trees:
-        has_test = value_at(study.short, "federated", "test") != 0
-    if gate.needs_test and not has_test:
+    if gate.needs_test and not _has_final_test(study):
         raise CommandError(
             "'deliver_if' needs a final test at the sites, which a run with differential privacy, a script "
             "or 'test: 0' does not have; write 'deliver_if: manual'"
@@ -72,17 +67,27 @@ def _check_conditions(study: Study) -> None:
     for name, limit in gate.limits:
         _check_limit(study, name, limit)
     if gate.all_classes:
-        _check_counted_classes(study, is_trees=is_trees)
-    obstacle = _obstacle_to_comparison(study, is_trees=is_trees) if gate.not_worse else ""
+        _check_counted_classes(study)
+    obstacle = obstacle_to_comparison(study) if gate.not_worse else ""
     if obstacle:
         raise CommandError(
             f"'deliver_if: not-worse' cannot compare {obstacle}; write a limit, or 'deliver_if: manual'"
         )
 
 
-def _check_counted_classes(study: Study, *, is_trees: bool) -> None:
+def _is_trees(study: Study) -> bool:
+    return bool(value_at(study.predictor, "model", "class") == "trees")
+
+
+def _has_final_test(study: Study) -> bool:
+    if _is_trees(study):
+        return bool(value_at(study.short, "federated", "test") != 0)
+    return any(options_of(role).get("test_at_clients") for role in roles_in(study.config))
+
+
+def _check_counted_classes(study: Study) -> None:
     """Raise CommandError unless a run's final test will tell which classes have no samples."""
-    if is_trees:
+    if _is_trees(study):
         advice = "cannot check boosted trees, which learn their classes from the sites; remove it"
     elif not value_at(study.predictor, "schema", "classes"):
         advice = "needs a target with classes; remove it"
@@ -112,13 +117,15 @@ def _check_limit(study: Study, name: str, limit: float) -> None:
         raise CommandError(f"'deliver_if' has the limit {limit:g} for {name!r}; write a value from 0 to 1")
 
 
-def _obstacle_to_comparison(study: Study, *, is_trees: bool) -> str:
+def obstacle_to_comparison(study: Study) -> str:
     """Return the words for the kind of run whose sites cannot test a second model, or an empty text."""
     from roleml.library.frameworks.table import ModelChoice  # needs NumPy
 
     trainer = role_at(study.config, CLIENTS, "trainer")
-    if is_trees:
+    if _is_trees(study):
         return "boosted trees"
+    if not _has_final_test(study):
+        return "models without a final test"
     if study.actors or element_of(trainer, "dataset_test", "constructor") != "data":
         return "the models of handwritten roles"
     if PEER in map(class_of, roles_in(study.config)):

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from roleml.library.conductor.fleet import ALL_CLASSES, MANUAL, NOT_WORSE, FleetOptions
+from roleml.library.conductor.fleet import ALL_CLASSES, MANUAL, NOT_FOUND_WORSE, NOT_WORSE, FleetOptions
 
 
 class HoldCode(StrEnum):
@@ -38,13 +38,15 @@ class Gate:
 
     is_manual: bool
     not_worse: bool
+    #: like `not_worse`, but a model passes if it cannot be tested or compared
+    not_found_worse: bool
     all_classes: bool
     #: pairs of a score's name and its worst allowed value
     limits: list[tuple[str, float]]
 
     @staticmethod
     def of(fleet: FleetOptions) -> Gate:
-        """Read the key `deliver_if`. Without it, there are no conditions."""
+        """Read `deliver_if`'s conditions. A stored run without that key has none, as with `always`."""
         return Gate.parse(fleet.deliver_if)
 
     @staticmethod
@@ -53,7 +55,14 @@ class Gate:
         conditions = [given] if isinstance(given, str | Mapping) else list(given or ())
         words = {each.lower() for each in conditions if isinstance(each, str)}
         limits = [pair for each in conditions if isinstance(each, Mapping) for pair in each.items()]
-        return Gate(MANUAL in words, NOT_WORSE in words, ALL_CLASSES in words, limits)
+        return Gate(
+            MANUAL in words, NOT_WORSE in words, NOT_FOUND_WORSE in words, ALL_CLASSES in words, limits
+        )
+
+    @property
+    def compares(self) -> bool:
+        """True if a model that is worse than the baseline, or than the model in use, is held back."""
+        return self.not_worse or self.not_found_worse
 
     @property
     def needs_test(self) -> bool:
@@ -62,7 +71,7 @@ class Gate:
 
 @dataclass(frozen=True)
 class ComparedModel:
-    """The model that was in use when a run with `deliver_if: not-worse` was submitted."""
+    """The model that was in use when a run whose `Gate` compares was submitted."""
 
     #: the number of its run, and its `Offer.checksum`
     number: int

@@ -1,4 +1,4 @@
-"""The delivered model that a site tests beside a new one, for `deliver_if: not-worse`."""
+"""The delivered model that a site tests beside a new one, so that the hub can hold back a worse one."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ class BaseModelMaintainer(Role):
         IterableDataset, default_constructor=DatasetViewFactory, optional=True
     )
     dataset_validation: Element[Any] = Element(IterableDataset, optional=True)
-    #: with `deliver_if: not-worse`, the delivered model that the final test also scores
+    #: in a run with `deliver_as`, the delivered model that the final test also scores
     model_in_use: Element[Any] = Element(object, optional=True)
     #: all samples with the preprocessing of `model_in_use`, if that differs from the run's
     dataset_in_use: Element[Any] = Element(IterableDataset, optional=True)

@@ -168,18 +168,27 @@ def test_each_run_gets_its_own_draw_seed_and_nothing_else_changes(study):
         draft({"open": False, "draw_seed": -1}).submission()
 
 
+def test_a_run_that_delivers_draws_its_seed_and_stores_it(study):
+    first, second = (draft({"deliver_as": "wear"}).submission().study for _ in range(2))
+    assert first.fleet.draw_seed != second.fleet.draw_seed
+    assert first.settings["fleet"]["draw_seed"] == first.fleet.draw_seed >= 0
+    assert draft({"deliver_as": "wear", "draw_seed": 0}).submission().study.fleet.draw_seed == 0
+    assert draft({"deliver_as": "wear", "open": False}).submission().study.fleet.draw_seed is None
+    assert study.fleet.draw_seed is None
+
+
 @pytest.mark.parametrize(
     ("fleet", "options", "note"),
     [
-        ({"deliver_as": "wear"}, {}, "draws the same sites, so others may never train; add 'draw_seed: -1'"),
-        ({"deliver_as": "wear", "open": False}, {}, "add 'open: true' and 'draw_seed: -1' to 'fleet'"),
+        ({"deliver_as": "wear"}, {}, "to repeat this run's choices, put 'draw_seed: "),
+        ({"deliver_as": "wear", "open": False}, {}, "others may never train; add 'open: true' to 'fleet'"),
         (
             {"deliver_as": "wear", "draw_seed": 7},
             {},
             "to repeat this run's choices, put 'draw_seed: 7' in the 'fleet' section",
         ),
         ({"deliver_as": "wear", "open": False}, {"per_round": None}, None),
-        ({"deliver_as": "wear"}, {"seed": -1}, None),
+        ({"deliver_as": "wear", "open": False}, {"seed": -1}, None),
         ({}, {}, None),
     ],
 )
