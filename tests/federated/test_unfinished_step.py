@@ -1,8 +1,11 @@
-"""An anomaly model gives no answer for a step of `resample` that is still being written."""
+"""With `latest`, an anomaly model gives no answer for a step of `resample` that is still being written."""
 
 from __future__ import annotations
 
 import csv
+import json
+import shutil
+from pathlib import Path
 
 import numpy as np
 import pandas as pd
@@ -69,7 +72,7 @@ def minutes_of(answers):
 
 
 @pytest.mark.parametrize("readings", [1, 2, 6, 29, 59])
-@pytest.mark.parametrize(("latest", "minutes"), [(1, [29]), (2, [28, 29]), (None, list(range(4, 30)))])
+@pytest.mark.parametrize(("latest", "minutes"), [(1, [29]), (2, [28, 29])])
 def test_the_answers_end_with_the_last_whole_step(readings, latest, minutes, predict):
     table = pump_log([*WHOLE, readings])
     answers, warnings = predict("anomaly", table, latest)
@@ -77,6 +80,24 @@ def test_the_answers_end_with_the_last_whole_step(readings, latest, minutes, pre
     means = table[:-readings].resample("1min", on="time").mean().reset_index()
     expected, _ = predict("anomaly", means)
     assert answers[-1]["score"] == pytest.approx(expected[-1]["score"], rel=1e-4)
+
+
+@pytest.mark.parametrize(("readings", "is_warned"), [(2, True), (29, True), (30, False)])
+def test_a_whole_file_has_an_answer_for_each_step(readings, is_warned, predict):
+    answers, warnings = predict("anomaly", pump_log([*WHOLE, readings]))
+    assert minutes_of(answers) == list(range(4, 31))
+    assert any(each.endswith("pass --latest 1 or latest=1") for each in warnings) == is_warned
+
+
+def test_a_stored_model_without_the_key_skips_the_step_only_for_one_answer(models):
+    file = Path(shutil.copytree(models["anomaly"], "stored"), "predictor.json")
+    description = json.loads(file.read_text("utf-8"))
+    del description["whole_steps_only"]
+    file.write_text(json.dumps(description), "utf-8")
+    model = federated.load("stored")
+    log = write(pump_log([*WHOLE, 2]))
+    assert minutes_of(model.predict(log, latest=1)) == [29]
+    assert minutes_of(model.predict(log, latest=2)) == [29, 30]
 
 
 def test_normal_steps_that_have_just_begun_raise_few_alarms(predict):
@@ -114,7 +135,7 @@ def test_other_models_use_the_unfinished_step(name, predict):
     assert (minutes_of(answers), warnings) == ([30], [])
 
 
-@pytest.mark.parametrize("latest", [None, 1])
+@pytest.mark.parametrize("latest", [1, 3])
 def test_each_series_has_its_own_last_whole_step(latest, predict):
     table = pd.concat([pump_log([4] * 31).assign(pump="a"), pump_log([*WHOLE, 4]).assign(pump="b")])
     answers, _ = predict("pumps", table.sort_values("time"), latest)
@@ -126,7 +147,7 @@ def test_latest_reads_the_whole_steps_of_a_fast_log(predict):
     table = pump_log([3000, 3000, 3000, 3000, 1500])
     (answer,), _ = predict("one step", table, latest=1)
     assert minutes_of([answer]) == [3]
-    assert answer["score"] == pytest.approx(predict("one step", table)[0][-1]["score"], rel=1e-4)
+    assert answer["score"] == pytest.approx(predict("one step", table)[0][-2]["score"], rel=1e-4)
 
 
 @pytest.mark.parametrize(
@@ -136,13 +157,6 @@ def test_latest_reads_the_whole_steps_of_a_fast_log(predict):
 def test_an_old_step_does_not_stand_in_for_the_last_whole_one(name, hole, predict):
     table = pump_log([*WHOLE, *hole, 2])
     assert predict(name, table, latest=1) == ([], [WAIT])
-    answers, warnings = predict(name, table)
-    assert minutes_of(answers)[-1] == 29
-    assert WAIT in warnings
-
-
-def test_a_log_whose_only_window_is_unfinished_gets_no_answer(predict):
-    assert predict("anomaly", pump_log([60, 60, 60, 60, 2])) == ([], [WAIT])
 
 
 @pytest.mark.parametrize(

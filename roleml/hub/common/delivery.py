@@ -38,6 +38,7 @@ _FOR_PREDICTING = (
     "keeps_shares",
     "column_scales",
     "marks_column",
+    "whole_steps_only",
     "step",
     "fingerprint",
 )

@@ -123,11 +123,11 @@ class Predictor:
 
         A model of windows returns a dict for each row that ends a whole window, sorted by series and time.
         It has the `row` from 0, its `series` and `time`, and the `prediction`. A model of reconstruction has
-        a `score`, a `threshold` and the flag `anomaly` instead of the prediction. With `resample`, such a
-        model skips a last step that has fewer readings than usual, since that one is unfinished.
+        a `score`, a `threshold` and the flag `anomaly` instead of the prediction.
 
         With `latest`, a model of windows answers only for so many of the latest rows of each series, or steps
-        of `resample`, and reads only the end of a log. A row that ends no window gets no answer.
+        of `resample`, and reads only the end of a log. A row that ends no window gets no answer. An anomaly
+        model then skips a last step that has fewer readings than usual, since that one is unfinished.
         """
         samples = self._with_latest(samples, latest)
         if self.answers_by_row:

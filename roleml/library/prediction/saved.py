@@ -99,6 +99,8 @@ def predictor_description(
         return None
     if not schema.classes:
         found["keeps_shares"] = True
+    if schema.reconstructs and schema.resample is not None:
+        found["whole_steps_only"] = True
     if given.get("threshold_without_anomalies"):
         found["marks_column"] = given["anomalies"]
     return {**found, "options": stored_data_options(given), "schema": schema.to_dict(), "of_files": of_files}
@@ -141,7 +143,10 @@ def _preparation(description: Mapping[str, Any], options: Mapping[str, Any]) -> 
     steps = UsualSteps(**description["step"]) if "step" in description else None
     schema = Schema.of(description["schema"])
     marks_column = description.get("marks_column")
-    return Preparation(schema, reading, description["of_files"], styles, reader, steps, marks_column)
+    whole_steps_only = description.get("whole_steps_only", False)
+    return Preparation(
+        schema, reading, description["of_files"], styles, reader, steps, marks_column, whole_steps_only
+    )
 
 
 def _takes_whole_numbers(description: Mapping[str, Any]) -> bool:

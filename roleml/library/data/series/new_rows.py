@@ -62,27 +62,27 @@ def read_new_windows(
     count: int,
     trained: UsualSteps | None,
     *,
-    finds_anomalies: bool,
+    needs_whole_steps: bool,
+    skips_unfinished: bool,
 ) -> WindowSource:
     """Return the windows that get an answer, and log why the latest answer of a series may be wrong.
-
-    An anomaly model skips an unfinished last step of `resample`, since the mean of a few readings is noisy.
 
     Args:
         read: reads the new rows with some options.
         count: the number of latest rows or steps that need an answer, or 0 for all.
         trained: the steps of the training's series, if they are known.
-        finds_anomalies: True for a model of reconstruction.
+        needs_whole_steps: True for an anomaly model with `resample`: the mean of a few readings is noisy.
+        skips_unfinished: True if the `count` answers of such a model end before an unfinished step.
 
     Raises:
         ValueError: the rows have no whole window.
     """
     step_of = partial(_grid_step, options=options)
-    needs_whole_steps = finds_anomalies and options.resample is not None
+    may_skip = needs_whole_steps and skips_unfinished
     if count:
         windows = latest.read_far_enough(
             lambda rows: read(replace(options, latest=rows)),
-            count + 1 if needs_whole_steps else count,
+            count + 1 if may_skip else count,
             step_of,
             _LEAST_STEPS_READ if needs_whole_steps else 0,
         )
@@ -96,10 +96,9 @@ def read_new_windows(
     skips_last_step = []
     for span in series:
         positions = latest.asked_positions(windows, span, count, step_of(windows)) if count else span
-        is_skipped = needs_whole_steps and _ends_in_unfinished_step(windows, span, positions)
+        is_skipped = may_skip and _ends_in_unfinished_step(windows, span, positions)
         if is_skipped:
             windows.parts[positions.stop - 1] = LEFT_OUT
-        if is_skipped and count:
             positions = latest.asked_positions(windows, span, count + 1, step_of(windows))
         asked.append(positions)
         skips_last_step.append(is_skipped)
@@ -110,7 +109,7 @@ def read_new_windows(
     names_by_warning = defaultdict(list)
     names = windows.series_names(np.flatnonzero(windows.is_first))
     for name, span, positions, is_skipped in zip(names, series, asked, skips_last_step, strict=True):
-        check = _SeriesCheck(windows, steps, span, positions, count, is_skipped)
+        check = _SeriesCheck(windows, steps, span, positions, count, needs_whole_steps, is_skipped)
         for warning in check.warnings(trained):
             names_by_warning[warning].append(name)
     for warning, affected in names_by_warning.items():
@@ -148,13 +147,14 @@ class _SeriesCheck:
     asked: slice
     #: the number of latest rows or steps that need an answer, or 0 for all
     count: int
+    needs_whole_steps: bool
     #: True if the last asked step has no answer only because it is unfinished
     skips_last_step: bool
 
     @advisory("the latest answers")
     def warnings(self, trained: UsualSteps | None) -> Iterator[str]:
         answered = self.asked.start + np.flatnonzero(self.windows.parts[self.asked] != LEFT_OUT)
-        if not (len(answered) or self.count or self.skips_last_step):  # another warning names the series
+        if not len(answered) and not self.count:  # another warning names the series
             return
         last_answer = int(answered[-1]) if len(answered) else None
         yield from self._age_warnings(last_answer)
@@ -165,6 +165,7 @@ class _SeriesCheck:
         yield from self._step_warnings(window, trained)
         yield from self._overlap_warnings(window)
         yield from self._column_warnings(window)
+        yield from self._unfinished_step_warnings(last_answer)
 
     def _age_warnings(self, last_answer: int | None) -> Iterator[str]:
         """Yield a warning if the last row of the series gets no answer."""
@@ -247,6 +248,17 @@ class _SeriesCheck:
             yield (
                 f"{some(map(repr, unknown))} had no reading for more than {latest.LOOK_BACK_WINDOWS} "
                 "windows, so the answers may differ from those for the whole file"
+            )
+
+    def _unfinished_step_warnings(self, last_answer: int) -> Iterator[str]:
+        """Yield a warning if an anomaly model answers for a last step that has only a few readings."""
+        counts = self.windows.reading_counts
+        if counts is None or not self.needs_whole_steps or last_answer != self.asked.stop - 1:
+            return
+        if 0 < 2 * counts[last_answer] < _usual_reading_count(counts[self.span.start : last_answer]):
+            yield (
+                "the last step has far fewer readings than usual and seems unfinished, so its answer may be "
+                "a false alarm; for the last whole step, pass --latest 1 or latest=1"
             )
 
 
