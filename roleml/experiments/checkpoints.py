@@ -27,7 +27,9 @@ from roleml.experiments.short_form.earlier.recorded_options import are_same_opti
 from roleml.experiments.short_form.earlier.resumed_run import continued_reading
 from roleml.experiments.short_form.earlier.stored_decisions import DECISIONS, StoredDecisions
 from roleml.experiments.short_form.earlier.stored_split import with_split_of_data
+from roleml.library.data.common.guesses import GUESSES
 from roleml.library.data.common.options import (
+    EARLIER_SPLITS,
     FOUND_SLOW,
     HIDES_RARE_NAMES,
     IN_STEPS,
@@ -282,7 +284,7 @@ def _refuse_rounds_beyond_budget(saved: Saved, current: Saved, folder: Path) -> 
 def _without_decisions(config: Any) -> Any:
     """Return a configuration without the stored schema and split of its datasets, for comparing settings."""
     if type(config) is dict:
-        derived = (STORED_DECISIONS, IN_STEPS, REBATCHED_PARTS, HIDES_RARE_NAMES)
+        derived = (STORED_DECISIONS, IN_STEPS, REBATCHED_PARTS, HIDES_RARE_NAMES, GUESSES, EARLIER_SPLITS)
         return {key: _without_decisions(value) for key, value in config.items() if key not in derived}
     if type(config) is list:
         return list(map(_without_decisions, config))

@@ -30,6 +30,7 @@ from roleml.experiments.outcome import Outcome
 from roleml.experiments.saved_model import (
     describe_model,
     describe_unfinished_model,
+    rows_known_after,
     save_predictor,
     with_model_files,
 )
@@ -38,7 +39,7 @@ from roleml.experiments.validation import require_valid
 from roleml.runs.baseline_guard import caveats_against_totals
 from roleml.runs.compat import LossUnit
 from roleml.runs.earlier_files import output_files
-from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_run
+from roleml.runs.folder import CONFIG, IN_RUN, KNOWN_ROWS, OUTCOME, PREDICTOR, RUN, holds_run
 from roleml.runs.notes import RunNotes, add_notes
 from roleml.runs.options import OPTIONS, ROUND_SHAPE
 from roleml.runs.place import AT_HUB
@@ -117,7 +118,8 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
         start = StartingPoint(experiment, folder)
         current = start.settings_to_store()
         keep = start.files()
-        start.experiment_with_stored_split()  # refuses before the run's folder is touched
+        with_split = start.experiment_with_stored_split()  # refuses before the run's folder is touched
+        known_rows = rows_known_after(with_split)
         if not _is_saved_by_roleml(experiment.config):
             keep.append(experiment.path)
         if folder is not None:
@@ -144,6 +146,8 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
         def add_details(run: Run) -> None:
             """Record in the run's metadata where its checkpoints are, and what it has resumed."""
             run.earlier = run.earlier or displaced_run
+            if known_rows is not None:
+                known_rows.write(run.folder / KNOWN_ROWS)
             run.details.update(loss_details)
             run.details.pop(RESUME_WARNING, None)
             warning = progress.warning()

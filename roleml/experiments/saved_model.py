@@ -10,16 +10,22 @@ import json
 import logging
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml.experiments.experiment import Experiment
+from roleml.experiments.short_form.choices.tree_options import uses_columns
 from roleml.experiments.short_form.compiling.description import WRITE_NPZ
 from roleml.library.conductor.helpers import unescaped
+from roleml.library.data.common.options import EARLIER_SPLITS
+from roleml.runs.config_reader import has_noise
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.json_values import plain
 from roleml.runs.settings import replaced, settings
 from roleml.shared.importing import importing_from
 from roleml.shared.replacing import replace_text
+
+if TYPE_CHECKING:
+    from roleml.library.data.splits.known_rows import KnownRows
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -96,6 +102,26 @@ def describe_model(experiment: Experiment, *, read: bool = True) -> dict[str, An
             level = logging.INFO
         logger.log(level, "'roleml predict' cannot use this run, as its data cannot be read here: %s", error)
         return None
+
+
+def rows_known_after(experiment: Experiment) -> KnownRows | None:
+    """Return the rows that the model of a simulation will know, for a later run with `start_from`.
+
+    Return None if no run can start from it, or if it has differential privacy, which hashes would break.
+    """
+    short = experiment.short or {}
+    options = short.get("federated")
+    training = experiment.description
+    if not options or options.get("test_only") or uses_columns(short) or training.data is None:
+        return None
+    if has_noise(options) or experiment.overridden_roles:
+        return None
+    from roleml.library.data.data import read_configured  # needs NumPy
+    from roleml.library.data.earlier_splits import known_rows_of
+
+    data = read_configured(training.data)
+    earlier = training.data.get(EARLIER_SPLITS)
+    return known_rows_of(data, earlier, is_first=not options.get("start_from"))
 
 
 def save_predictor(

@@ -10,6 +10,7 @@ from roleml.core.builders.value_types import without_empty
 from roleml.experiments.short_form.choices.options import STUDY
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.data.common.guesses import LATER_WINDOWS, guesses_for
 from roleml.library.data.common.options import DIVISION, listed
 from roleml.library.data.common.schema import Input, Schema
 from roleml.library.data.common.strings import key_of, name_of, some
@@ -77,6 +78,12 @@ def study_settings(options: Options) -> dict[str, Any]:
     return (
         {"roles.server.coordinator.options.measures_numbers": False} if options.get("target") is False else {}
     )
+
+
+def study_guesses(options: Options) -> list[str]:
+    """Return the guesses with which a training's study leaves out the columns that are not inputs."""
+    options = {"reconstruct": options.get("target") is False, **without_empty(options)}
+    return [guess for guess in guesses_for(options) if guess != LATER_WINDOWS]
 
 
 def _series_columns(options: Options) -> list[str]:

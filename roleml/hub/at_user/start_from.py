@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.hub.common.checksums import CHANGED_SITES
+from roleml.hub.common.lineage import LINEAGE
 from roleml.library.caveats import CaveatKind
 from roleml.library.data.common.options import LOG_OPTIONS
 from roleml.runs.folder import RUN
@@ -40,6 +41,17 @@ def earlier_checksums(start: Path, options: Mapping[str, Any]) -> dict[str, str]
     if has_seen_other_parts or not divides_alike:
         return {}
     return dict(details.get(SITE_CHECKSUMS, {}))
+
+
+def lineage_of(start: Path) -> str | None:
+    """Return the `LINEAGE` of the model `start`, or None if it has none, as after a simulation."""
+    from roleml.experiments.short_form.earlier.stored_model import StoredModel  # needs NumPy
+
+    try:
+        lineage = StoredModel.at(str(start)).description.get(LINEAGE)
+    except ValueError:  # a file with only weights
+        return None
+    return lineage if isinstance(lineage, str) else None
 
 
 def without_parent_folders(settings: Any, start: Path) -> Any:

@@ -35,6 +35,7 @@ logger = logging.getLogger("roleml.hub")
 ANSWER_S = 5.0
 #: The log gets at most this many different warnings of sites, each from the first site that has it.
 MOST_WARNINGS = 100
+_STORED = ("checksum", "data_sets", "omits_rows", "caveats", "has_unseen_test")
 
 
 class FleetFacts:
@@ -64,9 +65,7 @@ class FleetFacts:
         new_lines = []
         with self._lock, open_to_append(self._file) as file:
             for site, facts in facts_by_site.items():
-                stored = {
-                    name: facts.get(name) for name in ("checksum", "data_sets", "omits_rows", "caveats")
-                }
+                stored = {name: facts.get(name) for name in _STORED}
                 file.write(json.dumps({"site": site, **stored}, default=str) + "\n")
                 for line in warning_lines(site, mapping_at(facts, "warnings")):
                     if line.text not in self._warnings and len(self._warnings) < MOST_WARNINGS:
@@ -91,6 +90,10 @@ class FleetFacts:
             if first_checksums.setdefault(site, facts["checksum"]) != facts["checksum"]:
                 changed.add(site)
         return [*merge_caveats(caveats), *changed_data_caveats(study, changed, result)]
+
+    def have_unseen_tests(self) -> bool:
+        """Return True if all answers say that the model of `start_from` has not trained on the test set."""
+        return {facts.get("has_unseen_test") is True for facts in self._stored()} == {True}
 
     def caveats_about_rare_rows(self, study: Study, trained: Collection[str]) -> list[Caveat]:
         """Return the caveat of a fleet with the rule `min_count`, given the sites that have trained.

@@ -83,7 +83,9 @@ class OpenServer(Server):
     def _caveats_of_sites(self, result: object, *, may_have_classes: bool) -> list[Caveat]:
         study = self._study
         min_counts = self._assignment.min_counts
-        caveats = [*self._facts.caveats_about_data(study, result), *trained_row_caveats(study, {})]
+        caveats = self._facts.caveats_about_data(study, result)
+        if not self._facts.have_unseen_tests():
+            caveats += trained_row_caveats(study, {})
         if min_counts and may_have_classes:
             trained = Reader(self._folder).read().digest.contributions
             caveats += self._facts.caveats_about_rare_rows(study, trained)

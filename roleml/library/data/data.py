@@ -22,8 +22,10 @@ from roleml.library.data.common.decisions import (
     decisions_as_text,
     decisions_from_text,
 )
+from roleml.library.data.common.guesses import GUESSES, guesses_for
 from roleml.library.data.common.options import (
     DETECTOR_OPTIONS,
+    EARLIER_SPLITS,
     FOUND_SLOW,
     HIDES_RARE_NAMES,
     IF_SLOW,
@@ -37,12 +39,13 @@ from roleml.library.data.common.options import (
 )
 from roleml.library.data.common.source import Source
 from roleml.library.data.divided_data import Data, read_streams, with_unread_streams
+from roleml.library.data.earlier_splits import keep_earlier_splits
 from roleml.library.data.in_python.streams import SLOW_STREAM, UnreadStreamsError, divides_anew
 from roleml.library.data.rare_names import divide_without_rare_names
 from roleml.library.data.reader_choice import divides_by_labels, open_source
 from roleml.library.data.series.options import check_series_options
 from roleml.library.data.series_data import divide
-from roleml.library.floors import floors
+from roleml.library.floors import SUBMITTED, floors
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
@@ -51,9 +54,12 @@ __all__ = ["Data", "batches", "read", "read_configured", "read_streams", "shared
 
 _source_cache: Cache[Source] = Cache()
 _data_cache: Cache[Data] = Cache()
+_kept_cache: Cache[Data] = Cache()
 _findings_cache: Cache[dict[Any, Any]] = Cache()
 _READ_OPTIONS = [each.name for each in fields(ReadOptions)]
 _BATCH_OPTIONS = {each.name for each in fields(BatchOptions)} - {"transforms"}
+#: the decisions of a resumed run for which a result of `read` is read again
+_READ_AGAIN = (decisions_as_text({RESTARTS_EACH_PASS: True}), decisions_as_text({GUESSES: []}))
 
 
 def read(source: Any, **options: Any) -> Data:
@@ -180,9 +186,10 @@ def _read_in_one_way(
     in_steps = bool(stream_rule) and stream_rule != IF_SLOW
     rebatched_parts = arguments.pop(REBATCHED_PARTS, ())
     hides_rare_names = arguments.pop(HIDES_RARE_NAMES, False)
+    earlier_splits = arguments.pop(EARLIER_SPLITS, None)
     if isinstance(source, Data):
         read_streams(source, in_steps=stream_rule)
-    if isinstance(source, Data) and stored_decisions == decisions_as_text({RESTARTS_EACH_PASS: True}):
+    if isinstance(source, Data) and source._given is not None and stored_decisions in _READ_AGAIN:
         arguments = {**vars(source.options), **arguments}
         source = source._given
     if isinstance(source, Data) and stored_decisions is not None and not floors().active:
@@ -190,6 +197,7 @@ def _read_in_one_way(
         if renumbered is not None:
             source, stored_decisions = renumbered, None
     decisions = _decode_stored_decisions(stored_decisions, source)
+    guesses = decisions.get(GUESSES, arguments.pop(GUESSES, None))
     if "schema" in decisions:
         arguments["schema"] = decisions["schema"]
     if isinstance(source, Data):
@@ -217,12 +225,15 @@ def _read_in_one_way(
         ways = ("trains_on_held_out", LOADS_AS_RELEASED, RESTARTS_EACH_PASS)
         old_ways = {way: decisions.get(way, False) for way in ways}
         old_ways[STREAM_LENGTHS] = decisions.get(STREAM_LENGTHS, [])
+        if guesses is None:
+            guesses = [] if os.environ.get(SUBMITTED) else guesses_for(vars(options))
         findings_key = [reader_token, options.reader, old_ways, in_steps]
         findings = partial(_findings_cache.get, sources, findings_key, dict, anew=anew, known_as=known_as)
         load = partial(
             open_source,
             source,
             options,
+            guesses=guesses,
             findings=findings,
             in_steps=in_steps,
             stops_at_streams=stops_at_streams,
@@ -231,15 +242,19 @@ def _read_in_one_way(
             stopped=stopped,
             **old_ways,
         )
-        samples = _source_cache.get(sources, [*read_key, old_ways], load, anew=anew, known_as=known_as)
+        samples = _source_cache.get(
+            sources, [*read_key, old_ways, guesses], load, anew=anew, known_as=known_as
+        )
         division_key = {key: value for key, value in vars(options).items() if key not in _BATCH_OPTIONS}
         parts = decisions.get("parts")
         make_data = partial(
             divide_without_rare_names if hides_rare_names else divide, name, samples, options, parts
         )
         data = _data_cache.get(samples, [division_key, stored_decisions, hides_rare_names], make_data)
-        if samples.may_change:  # such data may have to be read again
+        if samples.may_change or data.guess_notes:  # such data may have to be read again
             data._given = source
+    if earlier_splits is not None and not data._has_stored_parts:
+        data = _kept_cache.get([data, earlier_splits], (), partial(keep_earlier_splits, data, earlier_splits))
     data = copy.copy(data)
     data.options = options
     data.rebatched_parts = tuple(rebatched_parts)

@@ -19,7 +19,6 @@ from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import key_of, some
 from roleml.library.data.splits.holdout import group_keys
-from roleml.library.data.splits.overlapping_windows import overlaps_training
 from roleml.library.data.splits.partition import generator_of
 from roleml.library.data.splits.parts import Parts
 from roleml.library.data.splits.sample_hashes import duplicate_fraction
@@ -36,7 +35,7 @@ from roleml.library.data.tables.group_columns import (
 )
 from roleml.library.data.tables.table_source import table_behind
 
-#: the rows and the columns among which identifiers, counters and dates are looked for
+#: the rows and the columns among which identifiers and dates are looked for
 _SEARCHED_ROWS = 10_000
 _SEARCHED_COLUMNS = 60
 #: the size of the subsample in which all inputs are compared with the target: its cells, and its row limits
@@ -68,23 +67,7 @@ def find_leaks(source: Source, targets: Targets, parts: Parts, options: DataOpti
             f"{share:.0%} of the test and validation {source.noun} are copies of training {source.noun}, so "
             "the score is too optimistic; remove the copies, or name a column that they share as 'group'"
         )
-    return notes + _overlap_notes(source, parts)
-
-
-def _overlap_notes(source: Source, parts: Parts) -> list[str]:
-    """Return a note if the test set or the validation set has windows that overlap those for training."""
-    train = parts.indices("train")
-    if table_behind(source) is None:
-        remedy = "pass later windows as 'test' and 'validation', or an array of their recordings as 'group'"
-    else:
-        remedy = "name a column as 'time_column' or 'group', or pass later rows as 'test' and 'validation'"
-    for part in ("test", "validation"):
-        if overlaps_training(source, train, parts.indices(part)):
-            return [
-                f"neighbouring {source.noun} are overlapping windows, and the split is random, so the "
-                f"{part} score is too optimistic; {remedy}"
-            ]
-    return []
+    return notes
 
 
 class _LeakSearch:
@@ -120,8 +103,8 @@ class _LeakSearch:
     def notes(self) -> Iterator[str]:
         """Yield a note for the user on each kind of leakage found in the columns.
 
-        The kinds are an identifier shared between splits, a row counter, dates that the splits ignore, and
-        inputs that reveal the target.
+        The kinds are an identifier shared between splits, dates that the splits ignore, and inputs that
+        reveal the target.
         """
         all_rows = np.sort(np.concatenate([self._train, self._held]))
         groups = self._source.groups
@@ -145,22 +128,6 @@ class _LeakSearch:
             if identifier in self._inputs and not is_group_name(identifier):
                 note += f", or 'ignore: [{identifier}]' if it is a code for the target"
             yield note
-        time = key_of(self._options.time_column)
-        inputs = set(self._inputs)
-        counters = [
-            name
-            for name, values in columns.items()
-            if name in inputs
-            and self._kinds[name] == "number"
-            and key_of(name) != time
-            and self._is_row_counter(values)
-        ]
-        if counters:
-            name = counters[0]
-            yield (
-                f"the column {name!r} looks like a row number, so the model can learn the order of the "
-                f"rows; write 'ignore: [{some(counters)}]', or 'time_column: {name}' if it is a time"
-            )
         dates = [name for name, values in columns.items() if self._is_timestamp_column(name, values)]
         if dates and not self._options.time_column and not self._has_own_test:
             name = dates[0]
@@ -168,11 +135,10 @@ class _LeakSearch:
                 f"the split ignores the dates in {name!r}, so the model trains on rows that are later than "
                 f"its test rows; to test on the latest rows, write 'time_column: {name}'"
             )
-        reported = {identifier, *counters}
         revealing = [
             name
             for name in self._columns_revealing_target(self._independent_rows(self._train, groups))
-            if name not in reported
+            if name != identifier
         ]
         if revealing:
             if self._rows:
@@ -200,7 +166,7 @@ class _LeakSearch:
         return rows
 
     def _candidate_columns(self, rows: Array) -> dict[str, Array]:
-        """Return the columns that may be identifiers, counters or dates, by name, as numbers for these rows.
+        """Return the columns that may be identifiers or dates, by name, as numbers for these rows.
 
         They are the first and last 30 columns, the dates, and those with a name such as `patient_id`.
         """
@@ -275,18 +241,6 @@ class _LeakSearch:
         if candidates:
             return max(candidates)[-1]
         return None
-
-    def _is_row_counter(self, values: Array) -> bool:
-        """Return True if a column's values number the rows: in order, restarting in each file,
-        or shuffled.
-        """
-        if len(values) < MIN_DISTINCT or np.isnan(values).any() or (values % 1).any():
-            return False
-        assert self._rows is not None  # only tables have candidates
-        steps = np.diff(values[: _SEARCHED_ROWS // 2])
-        if np.mean(steps == 1) > 0.5 and np.count_nonzero(steps < 1) < len(self._rows.table.sizes):
-            return True
-        return len(np.unique(values)) == len(values) and np.ptp(values) < 2 * len(self._source.parts)
 
     def _is_timestamp_column(self, name: str, values: Array) -> bool:
         """Return True if a column has more than two distinct dates, and is not named like a date of birth."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -12,6 +12,7 @@ import numpy as np
 
 from roleml.library.data.array_options import apply_arrays, options_with_arrays, without_arrays
 from roleml.library.data.common.empty_clients import find_empty_clients
+from roleml.library.data.common.guesses import LATER_WINDOWS
 from roleml.library.data.common.held_out_clients import error_for_names, error_for_tuple
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import Piece
@@ -38,6 +39,7 @@ from roleml.library.data.pieces import (
 from roleml.library.data.readers import READERS, reader_of
 from roleml.library.data.series.cutting import cut_windows
 from roleml.library.data.splits.holdout import drop_samples_without_group_or_time
+from roleml.library.data.splits.overlapping_windows import order_overlapping_windows
 from roleml.library.data.splits.site_rules import refuse_column_rule
 from roleml.library.data.tables.formats import as_cell, columns_of, is_frame
 from roleml.library.data.tables.reader import read_tables
@@ -53,6 +55,7 @@ def open_source(
     source: Any,
     options: DataOptions,
     *,
+    guesses: Collection[str] = (),
     trains_on_held_out: bool = False,
     for_prediction: bool = False,
     loads_as_released: bool = False,
@@ -74,6 +77,7 @@ def open_source(
     `stream_lengths`, see `with_stored_streams`.
     A reading that has `stopped` does not call the user's functions again. If it `has_slow_stream`, the
     streams keep the items that it has taken. For `for_prediction`, see `cut_windows`.
+    For `guesses`, see `guesses.py`.
 
     Raises:
         FileNotFoundError: a path does not exist.
@@ -100,11 +104,13 @@ def open_source(
             beginnings=getattr(stopped, "beginnings", {}) if has_slow_stream else None,
         )
     pieces, reading = _readable_pieces(pieces, reading, found.warnings)
-    samples = _read_pieces(pieces, reading, found, rules)
+    samples = _read_pieces(pieces, reading, found, rules, guesses)
     apply_arrays(samples, pieces, options, with_arrays)
     drop_samples_without_group_or_time(samples, options)
     if options.window:
         samples = cut_windows(samples, options, for_prediction=for_prediction)
+    if LATER_WINDOWS in guesses:
+        order_overlapping_windows(samples)
     _record_clients(samples, found, pieces, options)
     return samples
 
@@ -133,7 +139,9 @@ def _readable_pieces(
     return joined, replace(options, target=target)
 
 
-def _read_pieces(pieces: Sequence[Piece], options: DataOptions, found: Found, rules: ScanRules) -> Source:
+def _read_pieces(
+    pieces: Sequence[Piece], options: DataOptions, found: Found, rules: ScanRules, guesses: Collection[str]
+) -> Source:
     """Call the reader that fits the pieces.
 
     Raises:
@@ -155,7 +163,7 @@ def _read_pieces(pieces: Sequence[Piece], options: DataOptions, found: Found, ru
     if rules.counts_targets:  # else a run of an earlier release continues, which has scanned all labels
         rules = replace(rules, needs_classes=_needs_classes(pieces, options))
     readers: dict[str, Callable[..., Source]] = {
-        "tables": read_tables,
+        "tables": partial(read_tables, guesses=guesses),
         "arrays": partial(read_objects, rules=rules, batch_size=_keras_batch_size(found.pieces)),
         **{reader.name: reader.read for reader in READERS},
     }

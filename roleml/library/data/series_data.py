@@ -118,15 +118,22 @@ class SeriesData(Data):
         if self._series_share_scales_unasked():
             self.warnings.append(SHARED_SCALES)
 
+    def _with_splits(self, splits: Array, note: str) -> Data:
+        other = super()._with_splits(splits, note)
+        assert isinstance(other, SeriesData)
+        other._own_inputs = {}
+        other._owners = other._number_owners()
+        return other
+
     def _read_targets(self) -> Targets:
         if self.options.horizon or self.options.reconstructs:
             return GatheredTargets(self.name, self.source, self.options)
         return super()._read_targets()
 
-    def _parts_for(self, options: DataOptions) -> Parts:
+    def _parts_for(self, options: DataOptions, splits: Array | None = None) -> Parts:
         if isinstance(self.source, WindowSource):
             return divide_windows(self.source, self.targets, options)
-        return super()._parts_for(options)
+        return super()._parts_for(options, splits)
 
     @property
     def _is_split_in_time(self) -> bool:

@@ -158,10 +158,17 @@ def with_guesses_of_earlier_runs(experiment: Experiment, folder: Path) -> Experi
     for outcome in sorted(folder.glob(f"*seed=*/{OUTCOME}")):
         own = outcome.parent
         is_in_sweep = exists(own / RUN) and not _REPLACED.search(own.name)
-        if is_in_sweep and has_first_guesses(Run.read(own).settings):
+        if not is_in_sweep:
+            continue
+        run = Run.read(own)
+        if has_first_guesses(run.settings):
             return experiment.with_decisions(FIRST_SWEEP)
-        if is_in_sweep and experiment.short and lacks_detector_defaults(Run.read(own).settings):
-            return experiment.with_decisions(StoredDecisions(lacks_detector_defaults=True))
+        lacking = StoredDecisions(
+            lacks_detector_defaults=lacks_detector_defaults(run.settings),
+            lacks_guesses=run.versions.get("roleml", "0.").startswith(("0.", "1.")),
+        )
+        if experiment.short and lacking != StoredDecisions():
+            return experiment.with_decisions(lacking)
     return experiment
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import math
+import shutil
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -384,6 +385,7 @@ def test_a_continued_run_has_a_caveat_unless_its_test_part_is_the_same(sites: Si
 
     with (sites.folder / "north.csv").open("a") as file:
         file.write("\nnew,50,1.5,flu,none,no")
+    shutil.rmtree(sites.folder / "north/known-rows")
     second = sites.run(network_run(start_from=str(first.folder)), {})
     assert caveat in caveats_of(second, sites)
     third = study_of(network_run(start_from=str(second.folder)), sites.folder)

@@ -48,9 +48,14 @@ def windows(length: int = 24, stride: int = 1, sensors: int = 3, levels: int = 0
     return sliding_window_view(readings.astype(np.float32), length, axis=0)[::stride][:300]
 
 
-def overlap_notes(x: Any, **options: Any) -> list[str]:
+def splits_of(x: Any, **options: Any) -> list[list[int]]:
     source = x if isinstance(x, pd.DataFrame) else (x, np.random.default_rng(2).normal(size=len(x)))
-    return [note for note in read(source, **options).leaks if "overlapping windows" in note]
+    data = read(source, **options)
+    return [data.indices(part).tolist() for part in PARTS]
+
+
+def in_order(count: int) -> list[list[int]]:
+    return [each.tolist() for each in np.split(np.arange(count), [count * 7 // 10, count * 8 // 10])]
 
 
 OVERLAPPING = {
@@ -79,44 +84,49 @@ APART = {
 
 
 @pytest.mark.parametrize("name", OVERLAPPING)
-def test_overlapping_windows_get_a_note_in_each_layout(name: str) -> None:
-    (note,) = overlap_notes(OVERLAPPING[name])
-    assert "the test score is too optimistic; pass later windows as 'test' and 'validation'" in note
+def test_the_last_overlapping_windows_are_held_out_in_each_layout(name: str) -> None:
+    assert splits_of(OVERLAPPING[name]) == in_order(len(OVERLAPPING[name]))
 
 
 @pytest.mark.parametrize("name", APART)
-def test_other_samples_get_no_note_on_overlap(name: str) -> None:
-    assert overlap_notes(APART[name]) == []
+def test_other_samples_are_split_at_random(name: str) -> None:
+    x = APART[name]
+    assert splits_of(x) == splits_of(np.zeros(x.shape)) != in_order(len(x))
 
 
-def test_each_remedy_for_overlap_ends_the_note() -> None:
+def test_the_users_own_splits_of_overlapping_windows_hold() -> None:
     x = windows()
-    y = np.random.default_rng(2).normal(size=300)
-    assert overlap_notes(x, group=np.arange(300) // 30) == []
-    assert overlap_notes(x[:200], validation=(x[200:240], y[200:240]), test=(x[240:], y[240:])) == []
-    (note,) = overlap_notes(x[:240], test=(x[240:], y[240:]))
-    assert "the validation score" in note
+    recordings = np.arange(300) % 10
+    assert splits_of(x, group=recordings) == splits_of(np.zeros(x.shape), group=recordings)
+    train, validation, test = splits_of(x[:240], test=(x[240:], np.arange(60.0)))
+    assert (train, validation, test) == (list(range(216)), list(range(216, 240)), list(range(240, 300)))
 
 
-def test_a_table_of_lags_gets_a_remedy_for_tables() -> None:
-    rows = pd.DataFrame(windows(6, sensors=1)[:, 0]).assign(hour=np.arange(300), target=np.arange(300) % 2)
-    assert "'time_column'" in overlap_notes(rows)[0]
-    assert overlap_notes(rows, time_column="hour") == []
+def test_the_last_rows_of_a_table_of_lags_are_held_out() -> None:
+    rows = pd.DataFrame(windows(6, sensors=1)[:, 0]).assign(target=np.arange(300) % 2)
+    assert splits_of(rows) == in_order(300)
+
+
+def test_each_client_holds_out_its_last_windows() -> None:
+    assert splits_of(windows(), by=np.arange(300) // 100)[2] == [at for at in range(300) if at % 100 >= 80]
+
+
+def test_each_class_holds_out_its_last_windows_if_it_has_its_own_recording() -> None:
+    data = read((windows(), np.arange(300) // 100))
+    assert data.indices("test").tolist() == [at for at in range(300) if at % 100 >= 80]
 
 
 @pytest.mark.parametrize("name", ["unit", "engine", "unit_number", "EngineNo"])
 @pytest.mark.parametrize("is_ignored", [False, True])
-def test_a_column_of_equipment_gets_the_note_on_groups(name: str, is_ignored: bool) -> None:
+def test_a_column_of_equipment_is_the_group(name: str, is_ignored: bool) -> None:
     rows = TABLE.assign(**{name: SUBJECT})
-    (note,) = read(rows, ignore=[name] if is_ignored else None).leaks
-    assert note.endswith(f"write 'group: {name}'")
-    assert read(rows, group=name).leaks == []
+    assert splits_of(rows, ignore=[name] if is_ignored else None) == splits_of(rows, group=name)
 
 
 def test_a_site_withholds_a_patient_but_no_equipment() -> None:
     TABLE.assign(unit=SUBJECT, engine=SUBJECT[::-1], patient=SUBJECT + 1).to_csv("a.csv", index=False)
     become_site(withholds_identifiers=True)
-    assert read("a.csv").source.inputs == ["a", "b", "unit", "engine"]
+    assert read("a.csv", test=0, validation=0).source.inputs == ["a", "b", "unit", "engine"]
 
 
 # Arrays as `by` and `group`

@@ -193,7 +193,7 @@ def test_images_follow_the_columns_of_their_table(tmp_path):
     for at, name in enumerate(rows.file):
         Image.new("L", (2, 2), at).save(tmp_path / name)
     rows.to_csv(tmp_path / "labels.csv", index=False)
-    assert "'group: patient'" in read(tmp_path, files="file", target="label").leaks[0]
+    assert are_apart(in_parts(read(tmp_path, files="file", target="label"), "patient", rows))
     for options in ({"group": "patient"}, {"time_column": "day"}):
         data = read(tmp_path, **options)
         assert data.source.noun == "images"

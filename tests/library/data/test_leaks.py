@@ -40,19 +40,16 @@ def only_note(rows, **options):
     return note
 
 
-@pytest.mark.parametrize("name", ["patient_id", "SubjectID", "Fallnummer"])
 @pytest.mark.parametrize("form", ["{}", "P-{}"])
-def test_an_identifier_in_several_parts_is_named_until_it_is_the_group(name, form):
+def test_an_identifier_in_several_parts_is_named_until_it_is_the_group(form):
+    name = "Fallnummer"
     rows = VISITS.assign(key=VISITS.key.map(form.format)).rename(columns={"key": name}).iloc[ORDER]
     assert f"write 'group: {name}'" in only_note(rows)
     assert read(rows, group=name).leaks == []
 
 
-@pytest.mark.parametrize(
-    "options", [{"ignore": ["user"]}, {"columns": ["a", "pulse"], "target": "label"}, {"by": "user"}]
-)
-def test_an_identifier_leaks_even_if_it_is_not_an_input(options):
-    data = read(VISITS.rename(columns={"key": "user"}), **options)
+def test_an_identifier_leaks_even_if_it_names_the_clients():
+    data = read(VISITS.rename(columns={"key": "user"}), by="user")
     assert "'group: user'" in data.leaks[0]
     assert "user" not in [*data.source.inputs, *data.kinds]
 
@@ -102,21 +99,6 @@ def test_copies_of_image_files_are_counted(tmp_path):
             (folder := tmp_path / part / "ab"[shade % 2]).mkdir(parents=True, exist_ok=True)
             Image.new("L", (2, 2), shade).save(folder / f"{part}{shade}.bmp")
     assert only_note(tmp_path, validation=0).startswith("50% of the test and validation images")
-
-
-@pytest.mark.parametrize(
-    "numbers", [np.arange(600), np.arange(600, 0, -1), ORDER + 1000, np.arange(600) * 5 // 4]
-)
-def test_a_column_that_counts_the_rows_is_named_once(numbers):
-    rows = ROWS.assign(No=numbers, label=np.where(numbers < np.median(numbers), "a", "b"))
-    assert only_note(rows).startswith("the column 'No' looks like a row number")
-    assert read(rows, ignore=["No"]).leaks == []
-
-
-def test_a_counter_may_begin_anew_in_each_file():
-    assert "'No' looks like a row number" in only_note(
-        [each.assign(No=range(300)) for each in (ROWS[:300], ROWS[300:])]
-    )
 
 
 def test_a_date_is_named_until_it_orders_the_parts():

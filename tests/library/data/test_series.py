@@ -256,7 +256,7 @@ def test_options_that_cannot_work_are_rejected(options: dict[str, Any], message:
 @pytest.mark.parametrize(
     ("columns", "options", "advice"),
     [
-        ({"timestamp": 1_700_000_000 + 60 * np.arange(100)}, {}, ["time_column: timestamp"]),
+        ({"timestamp": 1_700_000_000 + 60 * (np.arange(100) * 37 % 100)}, {}, ["time_column: timestamp"]),
         ({"timestamp": 1_700_000_000 + 60 * np.arange(100)}, {"time_column": "timestamp"}, []),
         ({"unit": np.arange(100) // 50}, {}, ["series: unit"]),
         ({"machine": ["a", "b"] * 50}, {}, ["series: machine"]),

@@ -103,12 +103,12 @@ def test_the_owner_can_allow_an_identifier(impose: Impose, tmp_path: Path, key: 
         impose(withholds_identifiers=True, columns=[rule])
     else:
         impose(withholds_identifiers=True, allowed_identifiers=["Patient"])
-    assert "patient" in readable(visits(tmp_path, "patient"))
+    assert "patient" in readable(visits(tmp_path, "patient"), columns=["patient"])
 
 
 def test_an_existing_site_only_warns_its_owner(
     impose: Impose, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     impose()
-    assert "patient" in readable(visits(tmp_path, "patient"))
+    assert "patient" in readable(visits(tmp_path, "patient"), columns=["patient"])
     assert "'patient' looks like an identifier" in capsys.readouterr().err

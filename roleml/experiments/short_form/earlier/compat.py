@@ -19,7 +19,7 @@ from roleml.runs.run import has_first_guesses
 
 #: the decisions that make the new runs of a sweep guess as 5c1518a did, which began it
 FIRST_SWEEP = StoredDecisions(
-    assumed={}, model_arguments={"trial": None}, is_old=True, has_first_guesses=True
+    assumed={}, model_arguments={"trial": None}, is_old=True, has_first_guesses=True, lacks_guesses=True
 )
 
 
@@ -65,6 +65,8 @@ def with_original_files(stored: StoredDecisions, reading: Mapping[str, Any]) -> 
 
     seed = {"seed": stored.seed}
     reading = with_data_decisions(reading, compat.decisions_of_loading({**seed, **reading}, stored.data))
+    guesses = compat.decisions_of_guesses(seed | reading, stops_at_streams=True)
+    reading = with_data_decisions(reading, guesses)
     reading = with_data_decisions(reading, compat.decisions_of_plain_texts(seed | reading, stored.data))
     return with_data_decisions(reading, compat.decisions_of_held_out_files(seed | reading, stored.checksum))
 

@@ -9,7 +9,11 @@ from typing import Any
 
 from roleml.experiments.short_form.earlier.compat import migrate, reading_of_old_run
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
-from roleml.experiments.short_form.earlier.stored_split import check_samples, with_data_decisions
+from roleml.experiments.short_form.earlier.stored_split import (
+    check_samples,
+    with_data_decisions,
+    with_original_guesses,
+)
 from roleml.library.data.common.options import STORED_DECISIONS
 from roleml.runs.resuming import NOTE, Saved
 
@@ -76,4 +80,5 @@ def continued_reading(
         return dict(reading)
     if stored.is_old:
         return reading_of_old_run(stored, reading, passes_before=passes_before, is_of_script=is_of_script)
+    reading = with_original_guesses(stored, reading)
     return with_data_decisions(reading, check_samples(stored, reading))

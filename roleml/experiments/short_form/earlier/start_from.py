@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,10 +17,11 @@ from roleml.experiments.short_form.earlier.schema_matching import SchemaMatcher
 from roleml.experiments.short_form.earlier.stored_model import StoredModel
 from roleml.library.data.common.options import DataOptions, listed
 from roleml.library.data.common.schema import Schema
-from roleml.library.data.common.strings import key_of, name_of, some
+from roleml.library.data.common.strings import key_of, name_of, some, without
 from roleml.library.data.common.time_steps import canonical_step
 from roleml.library.data.data import Data
 from roleml.library.data.tables.survey import Style
+from roleml.library.data.tables.table_source import TableSource
 from roleml.library.frameworks.table import framework_of
 from roleml.library.frameworks.trial import Inherited
 from roleml.runs.folder import PREDICTOR
@@ -116,6 +118,7 @@ class EarlierModel:
 
         # 3. Inherit the preprocessing, and see what RoleML would guess about the data without the model.
         options = self._inherit_preprocessing(user_options)
+        read = partial(self._read_with_model_inputs, read)
         guessed = _try_read(read, options)
         if guessed is not None and guessed.source.raw:
             return self._options_for_raw_batches(user_options, guessed.schema)
@@ -143,7 +146,8 @@ class EarlierModel:
             return options
         data_schema = with_model_task.schema
         guesses_same_task = guessed is not None and guessed.schema.task == data_schema.task
-        if guesses_same_task and self._has_same_schema(data_schema):
+        guesses_same_inputs = "columns" in options or with_model_task.options.columns is None
+        if guesses_same_task and guesses_same_inputs and self._has_same_schema(data_schema):
             return options
         return self._options_for_other_schema(options, data_schema, read, has_loss=has_loss)
 
@@ -163,6 +167,19 @@ class EarlierModel:
                     f"these data have {_describe_unit(data_unit)}; convert the values if their scale differs"
                 )
         return warnings
+
+    def _read_with_model_inputs(self, read: ReadData, options: Mapping[str, Any]) -> Data:
+        """Read the data. An input of the model stays one, even if it looks like a `group` or a row number."""
+        data = read(options)
+        if not (data.guess_notes and isinstance(data.source, TableSource)):
+            return data
+        ignored = set(map(key_of, listed(options.get("ignore"))))
+        needed = {key_of(column.name) for column in self.schema.inputs} - ignored
+        left_out = without(data.source.table.columns, [*data.source.inputs, *data.source.target])
+        lacking = [name for name in left_out if key_of(name) in needed]
+        if not lacking or "columns" in options:
+            return data
+        return read({**options, "columns": [*data.source.inputs, *lacking]})
 
     def _has_same_schema(self, data_schema: Schema) -> bool:
         """Return True if the new data have exactly the saved model's columns, classes and scaling."""

@@ -86,16 +86,28 @@ def _decisions_of_grown_streams(stored: StoredDecisions, reading: Mapping[str, A
 def _differing_decisions(stored: Mapping[str, Any], data: Data) -> Mapping[str, Any]:
     """Return the decisions that make `data` the data of a run with the same samples, or `{}` if they are."""
     from roleml.library.data.common.decisions import LOADS_AS_RELEASED, STREAM_LENGTHS  # needs NumPy
-    from roleml.library.data.divided_data import training_error
+    from roleml.library.data.divided_data import axis_error
 
     found = data.decisions
     is_same = all(json.dumps(found[key]) == json.dumps(stored[key]) for key in ("schema", "parts"))
-    is_same = is_same and not training_error(data)  # only stored parts let such data train
+    is_same = is_same and not axis_error(data)  # only stored parts let such data train
     needed = {} if is_same else {key: value for key, value in stored.items() if key != STREAM_LENGTHS}
     if LOADS_AS_RELEASED in found.keys() - stored.keys() and not data.options.loader_workers:
         # the loader has got workers since the run began, and they would draw other random numbers
         return {**needed, LOADS_AS_RELEASED: True}
     return needed
+
+
+def with_original_guesses(stored: StoredDecisions, reading: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options with which a resumed run guesses no `group` or input that it began without."""
+    if stored.data is None:
+        return dict(reading)
+    from roleml.library.data.common.decisions import GUESSED  # needs NumPy
+    from roleml.library.data.compat import decisions_of_guesses
+
+    if GUESSED in stored.data:
+        return dict(reading)
+    return with_data_decisions(reading, decisions_of_guesses({**reading, "seed": stored.seed}))
 
 
 def with_data_decisions(read_options: Mapping[str, Any], decisions: Mapping[str, Any]) -> dict[str, Any]:

@@ -20,6 +20,7 @@ from roleml.experiments.short_form.looking.models import build_once, rehearsed_m
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.experiments.short_form.looking.table_decisions import decide_tables
 from roleml.experiments.short_form.looking.tested_model import decide_test, with_stored_preprocessing
+from roleml.library.data.common.guesses import GUESSES
 from roleml.library.data.common.options import detector_defaults
 from roleml.library.data.divided_data import require_trainable
 from roleml.library.data.series.options import SERIES_OPTIONS
@@ -66,6 +67,8 @@ def choose_batches(plan: Plan, stored: StoredDecisions | None, *, tries: bool = 
         return with_stored_preprocessing(plan)
     stored = stored or StoredDecisions()
     tries = tries and not plan.uses_columns
+    if stored.lacks_guesses:
+        plan = plan.assuming(**{GUESSES: []})
     if stored.assumed is not None:
         continued = plan.continuing(stored)
         if continued is not plan:

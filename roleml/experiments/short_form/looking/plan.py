@@ -23,9 +23,11 @@ from roleml.experiments.short_form.earlier.start_from import EarlierModel
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
 from roleml.experiments.short_form.earlier.stored_model import StoredModel
 from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.data.common.guesses import GUESSES
 from roleml.library.data.common.options import (
     DETECTOR_OPTIONS,
     DIVISION,
+    EARLIER_SPLITS,
     FOUND_SLOW,
     HIDES_RARE_NAMES,
     IF_SLOW,
@@ -48,9 +50,11 @@ from roleml.library.models.files import model_file
 from roleml.library.prediction.saved import stored_column_scales
 from roleml.names import SHORT_NAMES
 from roleml.runs.config_reader import has_noise
+from roleml.runs.folder import KNOWN_ROWS
 from roleml.runs.run import Run
 from roleml.shared.errors import option_error
 from roleml.shared.named import with_objects
+from roleml.shared.paths import is_file
 from roleml.shared.usage import CommandError
 
 #: the number of clients if neither the options nor the data say it
@@ -177,6 +181,9 @@ class Plan(PlanOptions):
             return options
         if self.earlier is not None and not self.stored.has_first_guesses:
             options = self.earlier.read_options(options, self._read, has_loss=self.options.loss is not None)
+            known_rows = self.earlier.stored.folder.absolute() / KNOWN_ROWS
+            if is_file(known_rows):
+                options[EARLIER_SPLITS] = str(known_rows)
         # to find out whether the data name their clients, 5c1518a read them an additional time
         has_default_clients = "clients" in options and not self.given.keys() & {"clients", "sizes"}
         return continued_reading(
@@ -198,6 +205,7 @@ class Plan(PlanOptions):
         if not isinstance(with_objects(self.options.data), Data):
             if self.is_study:
                 options = {**options, "target": options.get("target", False), "test": 0, "validation": 0}
+                options[GUESSES] = []
             options = self._data_defaults_for_model() | self._inherited_log_options() | self.assumed | options
         if self._schema is not None:
             return _reading_at_sites(options, self._schema)
@@ -314,6 +322,8 @@ class Plan(PlanOptions):
     def changes_test(self) -> bool:
         """True if the saved model in `start_from` had another test split, so it may have trained on ours."""
         if self.data is None or self.earlier is None:
+            return False
+        if self.data.has_unseen_test:
             return False
         earlier = self.earlier
         if earlier.test_checksum is not None:

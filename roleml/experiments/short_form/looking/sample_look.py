@@ -8,7 +8,14 @@ from typing import Any
 from roleml.experiments.short_form.earlier.sample_format import SampleFormat, require_only_guesses
 from roleml.experiments.short_form.looking.models import framework_for, rehearsed_model, trial_of
 from roleml.experiments.short_form.looking.plan import Plan
-from roleml.library.data.common.options import DIVISION, HIDES_RARE_NAMES, IN_STEPS, OF_FILES, REBATCHED_PARTS
+from roleml.library.data.common.options import (
+    DIVISION,
+    EARLIER_SPLITS,
+    HIDES_RARE_NAMES,
+    IN_STEPS,
+    OF_FILES,
+    REBATCHED_PARTS,
+)
 from roleml.library.data.common.time_steps import canonical_step
 from roleml.library.data.divided_data import axis_error
 from roleml.library.frameworks.table import arguments_found_by_trial, framework_of
@@ -28,6 +35,7 @@ def format_of_sample(plan: Plan) -> SampleFormat:
         raise ValueError(error)
     # the schema has the classes
     not_guessed = {*plan.given, *DIVISION, "source", "schema", "classes", IN_STEPS, HIDES_RARE_NAMES}
+    not_guessed.add(EARLIER_SPLITS)  # each site has its own
     options = {name: value for name, value in plan.reading.items() if name not in not_guessed}
     if plan.is_raw:  # a site must not guess again, since its items may happen to have equal shapes
         layout = data.source.layout

@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
+from roleml.hub.common.lineage import lineage_folder
 from roleml.hub.common.login import INVITATION
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.submission import Packed, Submission
@@ -99,6 +100,7 @@ class RunSandbox:
         descriptors = []
         if broker is not None:
             self._add_outputs()
+            self._add_known_rows(submission)
             for file in broker.tls_files:
                 self._view.add(file, even_if_hidden=True)
             channel = SupervisorEnd(broker, payer)
@@ -195,6 +197,13 @@ class RunSandbox:
             scores.touch()
         for path in _outputs(self._job, self._machine_folder):
             self._view.add(path, Access.WRITE)
+
+    def _add_known_rows(self, submission: Submission) -> None:
+        """Add the site's record of the rows that the run's model knows, and no record of another model."""
+        folder = lineage_folder(self._machine_folder, submission.study)
+        if folder is not None and self._settings.name != HUB:
+            folder.mkdir(parents=True, exist_ok=True)
+            self._view.add(folder, Access.WRITE)
 
     def _can_allow(self, path: Path) -> bool:
         is_private = any(path.is_relative_to(real_path(each)) for each in self._private)

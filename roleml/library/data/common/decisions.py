@@ -6,6 +6,8 @@ The decisions are a mapping in the types of JSON. Each of its keys is optional:
 - `parts`: the samples of each part and of each client. See `Parts.to_dict`.
 - `in_steps`: "slow" if a stream was too slow to be stored. `read` takes this one as an option.
 - `stream_lengths`: the stored items of each stream. They are only its first ones if it has grown since.
+- `guessed`: true if one of the guesses of `guesses.py` has changed the inputs or the splits.
+- `guesses`: an empty list for a run that began without the guesses of `guesses.py`.
 - `trains_on_held_out`: true if the files of `test` and `validation` also stay among the training data.
 
 `read` takes them as one text under the name `STORED_DECISIONS`. Users never write that argument.
@@ -31,6 +33,8 @@ from roleml.library.floors import SUBMITTED
 LOADS_AS_RELEASED = "loads_as_released"
 #: the decision to open each stream and to start all workers again for each pass: see `data/compat.py`
 RESTARTS_EACH_PASS = "restarts_each_pass"
+#: the decision that the data have `guess_notes`
+GUESSED = "guessed"
 #: the number of items that each restartable stream had when the run began
 STREAM_LENGTHS = "stream_lengths"
 #: little-endian, so that the text means the same on every machine

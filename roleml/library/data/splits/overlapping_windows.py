@@ -1,4 +1,4 @@
-"""The search for sliding windows that a user has cut, and that a random split has put on both sides."""
+"""Sliding windows that a user has cut. A random split would test on readings that have trained."""
 
 from __future__ import annotations
 
@@ -7,35 +7,79 @@ from collections import Counter
 
 import numpy as np
 
+from roleml.core.advisories import OptionalSearch
+from roleml.library.data.common.guesses import Guessed
+from roleml.library.data.common.options import PARTS, DataOptions
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.source import Source
+from roleml.library.data.splits.partition import SPLIT_ALONE
 
 #: the pairs of neighbours that are compared, and the entries of a sample that are looked for in its neighbour
 _PAIRS = 64
 _ENTRIES = 32
 #: Samples with more numbers are not searched.
 _MAX_WIDTH = 20_000
-#: A split by time or group leaves fewer pairs of neighbours apart than this share of the held-out samples.
-_MIN_SEPARATED = 0.25
 #: the standard errors by which two entries must agree more often than by chance
 _SIGNIFICANCE = 4.5
 
 
-def overlaps_training(source: Source, train: Array, held_out: Array) -> bool:
-    """Return True if many of the samples `held_out` are shifted copies of a neighbour in `train`."""
-    if source.files or source.noun == "texts" or not len(held_out):
-        return False
-    is_training = np.zeros(len(source.parts) + 1, bool)
-    is_training[train] = True
-    earlier = np.sort(
-        np.concatenate([held_out[is_training[held_out - 1]] - 1, held_out[is_training[held_out + 1]]])
-    )
-    if len(earlier) < _MIN_SEPARATED * len(held_out):
-        return False
-    if not 1 < source.flat_inputs(earlier[:1]).size <= _MAX_WIDTH:
-        return False
-    earlier = earlier[_evenly_spaced(len(earlier), _PAIRS)]
-    return _are_shifted(source.flat_inputs(earlier), source.flat_inputs(earlier + 1))
+def order_overlapping_windows(source: Source) -> None:
+    """Give the samples their positions as `times`, if many are shifted copies of their neighbour."""
+    if source.groups is not None or source.files or source.noun == "texts" or source.may_change:
+        return
+    is_drawn = source.parts == 0
+    earlier = np.flatnonzero(is_drawn[:-1] & is_drawn[1:])
+    with OptionalSearch("the samples for overlapping windows"):
+        if not len(earlier) or not 1 < source.flat_inputs(earlier[:1]).size <= _MAX_WIDTH:
+            return
+        earlier = earlier[_evenly_spaced(len(earlier), _PAIRS)]
+        if _are_shifted(source.flat_inputs(earlier), source.flat_inputs(earlier + 1)):
+            source.times = np.arange(len(source.parts), dtype=float)
+            note = f"neighbouring {source.noun} are overlapping windows, so the last ones are held out"
+            source.notes.insert(0, Guessed(note))
+
+
+def hold_out_last(given: Array, owners: Array, classes: Array | None, options: DataOptions) -> Array:
+    """Return each sample's split number, with the last samples of each client for validation and test.
+
+    `given` has the splits that the data define. If a split would lack one of a client's `classes`, as with
+    one recording for each class, the last samples of each class are held out instead.
+    """
+    lacking = [part for part in ("test", "validation") if PARTS.index(part) not in given]
+    shares = {PARTS.index(part): options.share(part) for part in lacking if options.share(part)}
+    parts = given.copy()
+    drawn = np.flatnonzero(given == 0)
+    _, client, sizes = np.unique(owners[drawn].astype(str), return_inverse=True, return_counts=True)
+    for samples in _split_by(drawn, np.where(sizes[client] < SPLIT_ALONE, -1, client)):
+        parts[samples] = _splits_in_order(len(samples), shares)
+        of_classes = [] if classes is None else _split_by(samples, classes[samples])
+        if any(_lacks_split(parts[each], shares) for each in of_classes):
+            for each in of_classes:
+                parts[each] = _splits_in_order(len(each), shares)
+    return parts
+
+
+def _split_by(samples: Array, keys: Array) -> list[Array]:
+    """Return the samples of each key, in their order."""
+    order = np.argsort(keys, kind="stable")
+    return np.split(samples[order], np.flatnonzero(np.diff(keys[order])) + 1)
+
+
+def _splits_in_order(count: int, shares: dict[int, float]) -> Array:
+    """Return the split numbers of so many samples. The first of the `shares` gets the last samples."""
+    splits = np.zeros(count, np.int8)
+    end = count
+    for part, share in shares.items():
+        begin = max(end - max(round(share * count), 1), 1)
+        splits[begin:end] = part
+        end = begin
+    return splits
+
+
+def _lacks_split(splits: Array, shares: dict[int, float]) -> bool:
+    """Return True if none of a class's samples train, or none are in the last split although it has many."""
+    last = next(iter(shares), 0)
+    return 0 not in splits or (len(splits) >= SPLIT_ALONE and last not in splits)
 
 
 def _are_shifted(earlier: Array, later: Array) -> bool:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
-from itertools import islice
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any
 
 import numpy as np
 
@@ -16,12 +16,15 @@ from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.table import Table
 from roleml.shared.errors import option_error
 
+_PERSONS = "patient|subject|participant|person|individual|user|customer|client|student|speaker|author|driver"
 _ENTITY = re.compile(
-    r"(.* )?(id|uid|uuid|guid|pid|mrn)|id .*|(patient|subject|participant|person|individual|user|customer|"
-    r"client|account|household|student|speaker|author|driver|animal|device|machine|session|case|firm|company)"
-    r"( ?(id|no|nr|num|number|code|key|name))?"
+    rf"(.* )?(id|uid|uuid|guid|pid|mrn)|id .*|({_PERSONS}|account|household|animal|device|machine|session|"
+    r"case|firm|company)( ?(id|no|nr|num|number|code|key|name))?"
 )
 _EQUIPMENT = re.compile(r"(unit|engine|turbine|vehicle|asset)( ?(id|no|nr|num|number|code|key|name))?")
+_COUNTER = re.compile(
+    r"(row|line|record|entry|sample|obs|observation|seq|sequence|serial|s|sr|sl)? ?(no|nr|num|number|idx)?"
+)
 _TIME = re.compile(r"(unix |epoch )?(ts|time|time ?stamp|date ?time|date|epoch|cycle|step)( (s|ms|us|ns))?")
 #: the distinct values that an identifier needs if its name suggests one, such as `patient_id`
 MIN_DISTINCT_IF_NAMED = 10
@@ -43,6 +46,21 @@ def is_identifier_name(name: str) -> bool:
 def is_group_name(name: str) -> bool:
     """Tell whether a column is named like an identifier, or like equipment, which no site withholds."""
     return is_identifier_name(name) or bool(_EQUIPMENT.fullmatch(_as_words(name)))
+
+
+def is_person_name(name: str) -> bool:
+    """Tell whether the name of an identifier says that it stands for persons, as `patient_id` does."""
+    return bool(re.search(rf"\b({_PERSONS}|pid|mrn)", _as_words(name)))
+
+
+def is_counter_name(name: str) -> bool:
+    """Tell whether a column is named like the numbers of rows, such as `No.`, `row_number` or `#`."""
+    return bool(_COUNTER.fullmatch(_as_words(name)))
+
+
+def is_age_name(name: str) -> bool:
+    """Tell whether a column is named like the age of a machine."""
+    return _as_words(name) in ("cycle", "cycles", "age")
 
 
 def is_time_name(name: str) -> bool:
@@ -79,16 +97,24 @@ def is_constant_per_identifier(values: Array, same_identifier: Array, reject_tre
     return not reject_trends or bool(turns > 0.25 * chance * np.count_nonzero(~same_identifier))
 
 
-def repeating_identifiers(grid: Grid, names: Collection[str]) -> list[str]:
-    """Return the columns in `names` that are named like `patient_id`, and repeat a value in the
-    first rows.
-    """
-    places = {name: at for at, name in enumerate(grid.names) if name in names and is_group_name(name)}
-    if not places:
-        return []
-    for lines, columns in islice(grid.chunks(), 1):
-        return [name for name, at in places.items() if len(set(map(as_cell, columns[at]))) < len(lines)]
-    return []
+def repeating_identifiers(grids: Sequence[Grid], names: Collection[str]) -> list[str]:
+    """Return the columns in `names` that are named like `patient_id`, and repeat a value."""
+    repeating = []
+    for name in sorted(filter(is_group_name, names)):
+        seen: set[int] = set()
+        for cells in _chunks_of_column(grids, name):
+            expected = len(seen) + len(cells)
+            seen.update(hash(as_cell(cell)) for cell in cells)
+            if len(seen) < expected:
+                repeating.append(name)
+                break
+    return repeating
+
+
+def _chunks_of_column(grids: Sequence[Grid], name: str) -> Iterator[Any]:
+    for grid in grids:
+        if name in grid.names:
+            yield from (columns[grid.names.index(name)] for _, columns in grid.chunks())
 
 
 def groups_in(table: Table, names: Sequence[str]) -> Array | None:

@@ -160,7 +160,7 @@ class NeededColumns:
     ignored: list[str]
     #: the columns that may assign each row to a split
     splits: list[str]
-    #: ignored identifiers that repeat. The search for leaks needs them, even if the model does not get them.
+    #: ignored identifiers that repeat. One of them may be the `group`, although the model does not get it.
     identifiers: list[str]
     #: the columns among which only their cells tell the time of a series
     may_be_time: list[str]
@@ -183,7 +183,7 @@ def find_needed_columns(header: Header, named: NamedColumns, options: ReadOption
             may_be_time = [name for name in unnamed if key_of(name) not in ignored_keys]
         ignored.update(without(names, named.inputs + splits + may_be_time))
     unread = ignored - {*named.by, *named.target, *named.group, *named.time, *named.series, *named.marks}
-    identifiers = [] if options.target is False else repeating_identifiers(header.grids[0], unread)
+    identifiers = [] if options.target is False else repeating_identifiers(header.grids, unread)
     unread -= set(identifiers)
     for name in sorted(unread.intersection(named.inputs)):
         raise option_error("ignore", f"has {name!r}, which another option names as an input; remove one")

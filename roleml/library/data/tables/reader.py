@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -10,10 +10,11 @@ from pathlib import Path
 import numpy as np
 
 from roleml.library.data.common.folder_layout import PART_NAMES
+from roleml.library.data.common.guesses import GROUP, Guessed
 from roleml.library.data.common.options import PARTS, ReadOptions, listed
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Piece
 from roleml.library.data.common.source import Source
-from roleml.library.data.common.strings import without
+from roleml.library.data.common.strings import some, without
 from roleml.library.data.tables.column_guesses import (
     guess_inputs,
     guess_target,
@@ -21,6 +22,7 @@ from roleml.library.data.tables.column_guesses import (
     lists_image_files,
 )
 from roleml.library.data.tables.group_columns import groups_in, only_date_column, times_in
+from roleml.library.data.tables.guessed_group import guess_group
 from roleml.library.data.tables.logs import cells_at_start, open_grids
 from roleml.library.data.tables.named_columns import (
     Header,
@@ -32,6 +34,7 @@ from roleml.library.data.tables.named_columns import (
     is_language_task,
 )
 from roleml.library.data.tables.renaming import rename_hints
+from roleml.library.data.tables.row_order import ordering_columns
 from roleml.library.data.tables.site_identifiers import suspects_in_earlier_rows, withheld_identifiers
 from roleml.library.data.tables.table import Table
 from roleml.library.data.tables.table_source import TableSource
@@ -54,22 +57,22 @@ class _ReadAgainError(Exception):
         self.options = options
 
 
-def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
+def read_tables(pieces: Sequence[Piece], options: ReadOptions, guesses: Collection[str] = ()) -> Source:
     """Read table files or data frames as one table, and choose its input, target, client and split columns.
 
-    The samples are its rows, or the images if a column lists image files.
+    The samples are its rows, or the images if a column lists image files. For `guesses`, see `guesses.py`.
 
     Raises:
         ValueError: a table cannot be read, or lacks a column that an option names.
     """
     while True:
         try:
-            return _read_in_stages(pieces, options)
+            return _read_in_stages(pieces, options, guesses)
         except _ReadAgainError as guess:
             options = guess.options
 
 
-def _read_in_stages(pieces: Sequence[Piece], options: ReadOptions) -> Source:
+def _read_in_stages(pieces: Sequence[Piece], options: ReadOptions, guesses: Collection[str]) -> Source:
     """Read the tables once. Raise `_ReadAgainError` if a guess adds to the options."""
     # 1. Open the files, and match their columns with the options.
     header = Header(open_grids(pieces, options), options)
@@ -92,13 +95,15 @@ def _read_in_stages(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         table.drop_invalid_values(options.valid)
         source.take = table.rows.__getitem__
 
-    # 4. Guess the image files, the target and the inputs, unless the options name them.
+    # 4. Guess the image files, the target, the group and the inputs, unless the options name them.
     candidates = without((name for name, each in table.columns.items() if each.filled), source.structure)
     named = _guess_files_or_text(table, candidates, named, options)
     _choose_target(source, candidates, named, kinds, options)
+    if GROUP in guesses:
+        guess_group(source, [*named.inputs, *named.by, *named.files, *source.target], pieces, options)
     if named.files:
         return _images_from_column(source, named.files[0], pieces, options)
-    _choose_inputs(source, candidates, named, pieces, options)
+    _choose_inputs(source, without(candidates, source.structure), named, pieces, options, guesses)
     _choose_texts(source, named, needed, options)
     return source
 
@@ -195,17 +200,36 @@ def _choose_inputs(
     named: NamedColumns,
     pieces: Sequence[Piece],
     options: ReadOptions,
+    guesses: Collection[str],
 ) -> None:
     """Set the inputs of `source`, with notes and warnings on columns that may be meant otherwise."""
     table = source.table
     target = source.target
-    source.inputs = without(named.inputs, target) or guess_inputs(source, candidates)
+    source.inputs = without(named.inputs, target)
+    if not source.inputs:
+        source.inputs = guess_inputs(source, candidates)
+        _leave_out_row_order(source, named, options, guesses)
     if options.horizon:  # the past of the targets is an input too, and comes last
         source.inputs += target
     source.notes[:0] = rename_hints(table, [*target, *source.inputs])
     if not options.schema and options.task not in ("multilabel", "text"):
         source.warnings += check_word_tags(table, source.inputs, target)
         source.warnings += check_sentences_as_clients(table, pieces, named.text, target)
+
+
+def _leave_out_row_order(
+    source: TableSource, named: NamedColumns, options: ReadOptions, guesses: Collection[str]
+) -> None:
+    """Remove row numbers and a log's time from the guessed inputs, unless the model would have no other."""
+    names = ordering_columns(source.table, without(source.inputs, named.time), source.target, guesses)
+    others = without(source.inputs, names)
+    if names and (others or options.horizon):
+        source.inputs = others
+        note = (
+            f"ignored as row numbers or times: {some(names)}. To order the rows by one, name it as "
+            "'time_column'. To make it an input, list it in 'columns'"
+        )
+        source.notes.insert(0, Guessed(note))
 
 
 def _choose_texts(
