@@ -40,7 +40,10 @@ def line(run, label):
 
 
 def test_random_labels_of_patients_are_only_learnt_without_their_group(capsys):
-    assert train("trees", PATIENTS, rounds=8).result["test_accuracy"] > 0.85
+    assert (
+        train("trees", PATIENTS, rounds=8, columns=list(PATIENTS), target="label").result["test_accuracy"]
+        > 0.85
+    )
     assert re.search("^note .*'group: patient'", capsys.readouterr().out, re.MULTILINE)
     assert train("trees", PATIENTS, rounds=8, group="patient").result["test_accuracy"] < 0.7
     assert "'group: " not in capsys.readouterr().out
@@ -87,12 +90,12 @@ def test_the_result_of_a_submitted_run_has_each_note_of_its_devices_once():
 
 def test_an_entrance_without_a_summary_logs_the_notes(caplog):
     require_valid(experiment_of(model="trees", data=PATIENTS.rename(columns={"patient": "pupil_id"})))
-    assert "'group: pupil_id'" in caplog.text
+    assert "'pupil_id' is the 'group'" in caplog.text
 
 
 def test_a_quiet_run_logs_the_notes_once(caplog):
     train("trees", PATIENTS.rename(columns={"patient": "cow_id"}), quiet=True)
-    assert caplog.text.count("'group: cow_id'") == 1
+    assert caplog.text.count("'cow_id' is the 'group'") == 1
 
 
 def test_a_study_has_no_parts_to_split():
@@ -136,6 +139,8 @@ def test_only_a_model_with_another_test_part_is_doubted(capsys):
     first, more = train("mlp", ROWS[:400], rounds=1), ROWS[:450]
     assert not is_doubted(ROWS[:400][["label", "town", "age", "a"]], first, clients=3, seed=5)
     assert not is_doubted(more, first, test=0)
+    assert not is_doubted(more, first)
+    (first.folder / "known-rows.npz").unlink()
     assert is_doubted(ROWS[:400], first, test=0.4)
     assert is_doubted(ROWS[:400].assign(a=ROWS.a[400:0:-1].values), first)
     assert is_doubted(more, first, output="second")
