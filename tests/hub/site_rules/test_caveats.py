@@ -368,7 +368,7 @@ def test_no_identifier_of_several_visits_reaches_the_trees(sites: Sites) -> None
         rows = [f"zq{name}{row // 8},{30 + row % 41},{('no', 'yes')[row // 8 % 2]}" for row in range(160)]
         (sites.folder / f"{name}.csv").write_text("\n".join(["patient,age,readmitted", *rows]))
     assert caveats_of(sites.run(trees(), SAFE_RULES), sites) == [MAY_LACK_ROWS]
-    assert found_in(sites.run(trees(), {"min_count": 5}), sites.folder)
+    assert found_in(sites.run(trees(columns=["patient", "age"]), {"min_count": 5}), sites.folder)
 
 
 def test_a_continued_run_has_a_caveat_unless_its_test_part_is_the_same(sites: Sites) -> None:

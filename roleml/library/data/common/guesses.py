@@ -12,7 +12,7 @@ from typing import Any
 GUESSES = "guesses"
 #: An identifier that repeats is the `group`.
 GROUP = "group"
-#: Of windows that overlap, the later ones are held out.
+#: The last windows are held out if neighbours overlap.
 LATER_WINDOWS = "later-windows"
 #: A column that numbers the rows is not an input.
 ROW_NUMBERS = "row-numbers"

@@ -23,7 +23,7 @@ from roleml.shared.replacing import replacing
 FORMAT = 1
 #: the split number of a row that is not known. It is above those of training, validation and test.
 UNKNOWN = 3
-#: Of a wider array, only about this many numbers are hashed.
+#: A wider array is hashed in only about this many columns.
 _HASHED_COLUMNS = 256
 _READING_ERRORS = (OSError, ValueError, KeyError, EOFError, BadZipFile)
 

@@ -24,7 +24,7 @@ _MIN_STEADY = 0.9
 def ordering_columns(
     table: Table, names: list[str], target: list[str], guesses: Collection[str]
 ) -> list[str]:
-    """Return those of the columns `names` that these `guesses` keep from a model."""
+    """Return the columns among `names` that these `guesses` keep from a model."""
     if len(table.rows) < MIN_DISTINCT:
         return []
     numbers = [name for name in names if table.columns[name].kind == "number"]
