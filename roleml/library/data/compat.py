@@ -9,7 +9,6 @@ That version stored no decisions. This module finds them again where later versi
 That version and a1609ed9 also divided samples by labels that do not tell them apart, which is refused today.
 Up to 8cd27e4, a client's file stayed a client if `test` or `validation` named it too.
 That version also ignored a loader's workers, kept all targets, and read each stream once, to its end.
-Up to 1.5.0, no run made the guesses of `guesses.py`.
 A run of 2fab5f2 `restarts_each_pass`: it stores no training stream whole, keeps no workers, and does not seed
 a dataset's own generators.
 """
@@ -31,7 +30,6 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.common.decisions import LOADS_AS_RELEASED, RESTARTS_EACH_PASS, decisions_as_text
-from roleml.library.data.common.guesses import GUESSES
 from roleml.library.data.common.held_out_clients import held_out_paths
 from roleml.library.data.common.options import STORED_DECISIONS
 from roleml.library.data.common.reader_tools import Array, Piece, blocks
@@ -161,15 +159,6 @@ def decisions_of_loading(reading: Mapping[str, Any], stored: Mapping[str, Any] |
     except ValueError:  # the caller reads the data again, and reports it
         return {}
     return {LOADS_AS_RELEASED: True} if LOADS_AS_RELEASED in data.decisions else {}
-
-
-def decisions_of_guesses(reading: Mapping[str, Any], *, stops_at_streams: bool = False) -> dict[str, Any]:
-    """Return the decision that keeps the inputs and splits of a run which has not `GUESSED`, or `{}`."""
-    try:
-        data = read_configured(reading, stops_at_streams=stops_at_streams)
-    except UnreadStreamsError, ValueError:  # the caller reads the data again
-        return {}
-    return {GUESSES: []} if data.guess_notes else {}
 
 
 def decisions_of_plain_texts(reading: Mapping[str, Any], stored: Mapping[str, Any] | None) -> dict[str, Any]:

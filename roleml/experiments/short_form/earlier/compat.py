@@ -13,7 +13,11 @@ from typing import Any
 
 from roleml.experiments.short_form.compiling.description import Description
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
-from roleml.experiments.short_form.earlier.stored_split import check_samples, with_data_decisions
+from roleml.experiments.short_form.earlier.stored_split import (
+    check_samples,
+    with_data_decisions,
+    with_original_guesses,
+)
 from roleml.runs.resuming import Saved
 from roleml.runs.run import has_first_guesses
 
@@ -65,8 +69,7 @@ def with_original_files(stored: StoredDecisions, reading: Mapping[str, Any]) -> 
 
     seed = {"seed": stored.seed}
     reading = with_data_decisions(reading, compat.decisions_of_loading({**seed, **reading}, stored.data))
-    guesses = compat.decisions_of_guesses(seed | reading, stops_at_streams=True)
-    reading = with_data_decisions(reading, guesses)
+    reading = with_original_guesses(stored, reading)
     reading = with_data_decisions(reading, compat.decisions_of_plain_texts(seed | reading, stored.data))
     return with_data_decisions(reading, compat.decisions_of_held_out_files(seed | reading, stored.checksum))
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.logs import warn_once
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
+from roleml.library.data.common.guesses import GUESSES
 from roleml.library.data.common.options import STORED_DECISIONS
 from roleml.shared.named import with_objects
 
@@ -99,15 +100,20 @@ def _differing_decisions(stored: Mapping[str, Any], data: Data) -> Mapping[str, 
 
 
 def with_original_guesses(stored: StoredDecisions, reading: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options with which a resumed run guesses no `group` or input that it began without."""
-    if stored.data is None:
+    """Return the options with which a resumed run makes no guess of `guesses.py` that it began without."""
+    if stored.data is None and not stored.is_old:
         return dict(reading)
     from roleml.library.data.common.decisions import GUESSED  # needs NumPy
-    from roleml.library.data.compat import decisions_of_guesses
+    from roleml.library.data.data import read_configured
+    from roleml.library.data.in_python.streams import UnreadStreamsError
 
-    if GUESSED in stored.data:
+    if GUESSED in (stored.data or ()):
         return dict(reading)
-    return with_data_decisions(reading, decisions_of_guesses({**reading, "seed": stored.seed}))
+    try:
+        data = read_configured({**reading, "seed": stored.seed}, stops_at_streams=stored.is_old)
+    except UnreadStreamsError, ValueError:  # the caller reads the data again
+        return dict(reading)
+    return with_data_decisions(reading, {GUESSES: []} if data.guess_notes else {})
 
 
 def with_data_decisions(read_options: Mapping[str, Any], decisions: Mapping[str, Any]) -> dict[str, Any]:
