@@ -407,7 +407,8 @@ def prepared_from_file(nights, options, fleet, settings, **sections):
     said = []
     preparation = Preparation(Draft.read(file, None, settings, {}), ShownNotes(lambda *new: said.extend(new)))
     preparation.check()
-    return replace(preparation.complete(nights.place.alice).study, nonce=""), said
+    study = preparation.complete(nights.place.alice).study
+    return replace(study, nonce="", predictor={**study.predictor, "lineage": ""}), said
 
 
 def test_the_warning_that_a_model_will_be_held_back_follows_set(plain_nights):
