@@ -13,13 +13,17 @@ from typing import Any
 
 from roleml.experiments.short_form.compiling.description import Description
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
-from roleml.experiments.short_form.earlier.stored_split import check_samples, with_data_decisions
+from roleml.experiments.short_form.earlier.stored_split import (
+    check_samples,
+    with_data_decisions,
+    with_original_guesses,
+)
 from roleml.runs.resuming import Saved
 from roleml.runs.run import has_first_guesses
 
 #: the decisions that make the new runs of a sweep guess as 5c1518a did, which began it
 FIRST_SWEEP = StoredDecisions(
-    assumed={}, model_arguments={"trial": None}, is_old=True, has_first_guesses=True
+    assumed={}, model_arguments={"trial": None}, is_old=True, has_first_guesses=True, lacks_guesses=True
 )
 
 
@@ -65,6 +69,7 @@ def with_original_files(stored: StoredDecisions, reading: Mapping[str, Any]) -> 
 
     seed = {"seed": stored.seed}
     reading = with_data_decisions(reading, compat.decisions_of_loading({**seed, **reading}, stored.data))
+    reading = with_original_guesses(stored, reading)
     reading = with_data_decisions(reading, compat.decisions_of_plain_texts(seed | reading, stored.data))
     return with_data_decisions(reading, compat.decisions_of_held_out_files(seed | reading, stored.checksum))
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.logs import warn_once
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
+from roleml.library.data.common.guesses import GUESSES
 from roleml.library.data.common.options import STORED_DECISIONS
 from roleml.shared.named import with_objects
 
@@ -86,16 +87,33 @@ def _decisions_of_grown_streams(stored: StoredDecisions, reading: Mapping[str, A
 def _differing_decisions(stored: Mapping[str, Any], data: Data) -> Mapping[str, Any]:
     """Return the decisions that make `data` the data of a run with the same samples, or `{}` if they are."""
     from roleml.library.data.common.decisions import LOADS_AS_RELEASED, STREAM_LENGTHS  # needs NumPy
-    from roleml.library.data.divided_data import training_error
+    from roleml.library.data.divided_data import axis_error
 
     found = data.decisions
     is_same = all(json.dumps(found[key]) == json.dumps(stored[key]) for key in ("schema", "parts"))
-    is_same = is_same and not training_error(data)  # only stored parts let such data train
+    is_same = is_same and not axis_error(data)  # only stored parts let such data train
     needed = {} if is_same else {key: value for key, value in stored.items() if key != STREAM_LENGTHS}
     if LOADS_AS_RELEASED in found.keys() - stored.keys() and not data.options.loader_workers:
         # the loader has got workers since the run began, and they would draw other random numbers
         return {**needed, LOADS_AS_RELEASED: True}
     return needed
+
+
+def with_original_guesses(stored: StoredDecisions, reading: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options with which a resumed run makes no guess of `guesses.py` that it began without."""
+    if stored.data is None and not stored.is_old:
+        return dict(reading)
+    from roleml.library.data.common.decisions import GUESSED  # needs NumPy
+    from roleml.library.data.data import read_configured
+    from roleml.library.data.in_python.streams import UnreadStreamsError
+
+    if GUESSED in (stored.data or ()):
+        return dict(reading)
+    try:
+        data = read_configured({**reading, "seed": stored.seed}, stops_at_streams=stored.is_old)
+    except UnreadStreamsError, ValueError:  # the caller reads the data again
+        return dict(reading)
+    return with_data_decisions(reading, {GUESSES: []} if data.guess_notes else {})
 
 
 def with_data_decisions(read_options: Mapping[str, Any], decisions: Mapping[str, Any]) -> dict[str, Any]:
