@@ -41,7 +41,7 @@ class Player(Traced, rml.Runnable):
     @rml.Task(expand=True)
     def remember(self, _, edition):
         self.trace("remembered", edition)
-        while edition == "first":  # so the broker still has this task when its run ends
+        while edition == "first":  # so the broker still has this task when its run is stopped
             time.sleep(0.05)
 
     def run(self):
@@ -161,7 +161,11 @@ class FailingQuitter(Sleeper):
 class Stoppable(Traced):
     @rml.Service(expand=True)
     def shut_down(self, _):
-        threading.Timer(0.2, self.base.stop).start()
+        threading.Timer(0.2, self._stop_actor).start()
+
+    def _stop_actor(self):
+        self.base.stop()
+        self.trace("stopped")
 
 
 class Stopper(Sleeper):

@@ -1,4 +1,4 @@
-"""Lists of actors as a hub's runs, on real processes: their end, their record, and their crashes."""
+"""Runs of one's own roles at a hub, on real processes: their end, their record, and their crashes."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from roleml.hub.common.status_text import explain_state
 from roleml.library.recorder.entries import RECORD, read_record
 from roleml.library.recorder.record import gaps_of
 from tests.broker.fixtures import vhost_on
+from tests.hub.ending_runs import marks, write_run
 from tests.hub.live_world import Application, logs_of, stored_run
 from tests.hub.world import world_on, write
 from tests.programs import run_program
@@ -68,17 +69,17 @@ def test_a_list_ends_with_its_last_run_and_has_its_simulations_result_and_a_whol
 
 @pytest.mark.long
 def test_a_second_run_has_the_new_code_and_no_message_of_the_first_and_its_seed_decides(world, tmp_path):
-    app = game(tmp_path / "app", seed=5, held=["player1"])
+    app = game(tmp_path / "app", seed=5)
     (app.folder / "leave-a-task").touch()
 
     def edition_of_run(remembered):
-        app.hold("player1")
         number = world.submit(app.file)
         world.until(lambda: len(app.traces("remembered")) >= remembered)
-        app.release("player1")
         return stored_run(world, number)["result"]["edition"]
 
-    assert edition_of_run(1) == "first"
+    first_run = world.submit(app.file)
+    world.seen(first_run, lambda view: view.awaited_work and app.traces("remembered"))
+    world.client().stop_run(first_run)
     module = app.folder / "live_roles.py"
     module.write_text(module.read_text().replace('EDITION = "first"', 'EDITION = "second"'))
     assert edition_of_run(2) == "second"
@@ -188,7 +189,7 @@ def test_the_elements_of_a_returned_run_outlast_the_server(world, tmp_path):
 def test_a_restarted_server_does_not_wait_for_an_actor_that_has_stopped_itself(world, tmp_path):
     app = Application(tmp_path / "app", {"center": "Stopper", "worker1": "Stoppable"}, held=["center"])
     number = world.submit(app.file)
-    world.until(lambda: app.traces("began") and not world.processes("pi1", number))
+    world.until(lambda: app.traces("began") and app.traces("stopped"))
     (server,) = world.processes("hub", number)
     world.kill("hub", server)
     app.release("center")
@@ -205,3 +206,77 @@ def test_a_run_method_beside_the_conductor_is_awaited(world, tmp_path):
     world.seen(number, lambda view: view.awaited_runs == ["conductor/role"])
     app.release("conductor")
     stored_run(world, number)
+
+
+def held_at_its_end(world, folder, on_site="Keeper", *, commands, **options):
+    """Submit a run whose unread tasks wait while the file `hold` exists. Return its view at that point."""
+    (folder / "hold").touch()
+    at_hub = "Sender" if commands else "RunningSender"
+    number = world.submit(write_run(folder, at_hub, on_site, commands=commands, devices="pi1", **options))
+    return world.seen(number, lambda view: view.awaited_work and marks(folder, "began"))
+
+
+@pytest.mark.long
+def test_an_endless_task_keeps_its_run_waiting_and_is_named_until_the_run_is_stopped(world, tmp_path):
+    number = held_at_its_end(world, tmp_path, commands=True).number
+    advice = f"for the task board1/role.keep; 'roleml stop {number}' stops the run"
+    watch = world.command("alice", "watch", str(number))
+    watch.line_with(f"its end waits {advice}")
+    assert (
+        f"its end waits {advice}"
+        in run_program(tmp_path, "roleml", "status", "--broker", world.urls["alice"])[1]
+    )
+    log = world.folder / f"roleml-hub/runs/{number}/logs.jsonl"
+    world.until(lambda: advice in log.read_text())
+    world.client().stop_run(number)
+    assert world.ended(number).state == "stopped"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commands", [True, False])
+def test_a_site_that_dies_during_the_ending_fails_the_run(world, tmp_path, commands):
+    view = held_at_its_end(world, tmp_path, "Owner", commands=commands, serializer="save_slowly")
+    world.end("pi1")
+    error = world.ended(view.number).refusals["hub"]
+    assert "pi1 has not confirmed that the elements of board1 are saved" in error
+    assert "nobody is there to take the task board1/role.keep" in error
+
+
+@pytest.mark.long
+def test_a_restarted_server_waits_for_the_tasks_of_the_one_before(world, tmp_path):
+    number = held_at_its_end(world, tmp_path, commands=False).number
+    (server,) = world.processes("hub", number)
+    world.kill("hub", server)
+    world.seen(number, lambda view: not view.awaited_work)
+    world.seen(number, lambda view: view.awaited_work)
+    (tmp_path / "hold").unlink()
+    stored_run(world, number)
+    assert marks(tmp_path, "kept") == 4
+
+
+@pytest.mark.long
+def test_the_run_method_of_a_restarted_site_begins_while_the_commands_go_on(world, tmp_path):
+    (tmp_path / "hold").touch()
+    number = world.submit(write_run(tmp_path, "Holder", "Waiter", commands=True, devices="pi1"))
+    world.until(lambda: marks(tmp_path, "ran"))
+    world.kill("pi1", *world.processes("pi1", number))
+    world.until(lambda: (tmp_path / "ran.mark").read_text() == "xx")
+    (tmp_path / "hold").unlink()
+    stored_run(world, number)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("flags", "expected"), [([], 1), (["--no-strict"], 0)])
+def test_a_failed_handler_fails_submit_unless_it_is_not_strict(world, tmp_path, flags, expected):
+    write_run(tmp_path, "Source", "Divider", commands=True)
+    words = [
+        "app.yaml",
+        "--watch",
+        "--sign",
+        str(world.folder / "keys/alice.key"),
+        "--broker",
+        world.urls["alice"],
+    ]
+    code, output = run_program(tmp_path, "roleml", "submit", *words, *flags)
+    assert code == expected, output
+    assert "board1/role.on_made failed on server/role.made: ZeroDivisionError" in output

@@ -95,7 +95,7 @@ def _status_of(view: RunView) -> object:
     sites: object = (view.present, view.refusals)
     if view.fleet is not None:
         sites = (set(view.refusals.values()), view.fleet.absent.keys() - _PASSING)
-    return (view.state, view.reason, view.hanging, _delays(view), sites, view.awaited_runs)
+    return (view.state, view.reason, view.hanging, _delays(view), sites, view.awaited_runs, view.awaited_work)
 
 
 def _delays(view: RunView) -> dict[str, str]:
@@ -107,7 +107,8 @@ def _progress_lines(view: RunView, *, explains: bool) -> list[str]:
     """Return a line with a run's state and position. With `explains`, add the causes of a delay or error."""
     head = "  ".join(filter(None, [view.state, *progress_cells(view), view.batches and f"({view.batches})"]))
     lacks_sites = view.fleet.absent if view.fleet else view.present < len(view.hosts)
-    is_unusual = view.reason or view.refusals or view.hanging or lacks_sites or view.awaited_runs
+    awaits = view.awaited_runs or view.awaited_work
+    is_unusual = view.reason or view.refusals or view.hanging or lacks_sites or awaits
     if not (explains and (is_unusual or _delays(view))):
         return [head]
     if view.state == "finished":  # its processes end by themselves

@@ -6,4 +6,6 @@ rotation and evaluation to the hub.
 A *live run* is a list of actors, a run without commands, or an elastic run. Its processes do not restart when
 its sites change, but follow them through `live_sites.py`. `run_gate.py` holds each `run()` until the book in
 `run_book.py` admits it, and `live_server.py` ends the run when that book is complete.
+
+Each run ends through `ending.py`, which reaches the sites through `journal.py`.
 """

@@ -38,6 +38,8 @@ class OpenFleet:
     def __init__(self, folder: Path, activate: Callable[[list[str]], object]) -> None:
         #: is called with sites that have worked for the run, before their processes end
         self.on_rest: Callable[[Collection[str]], object] = lambda _: None
+        #: the sites that should have a process
+        self.active: list[str] = []
         self._folder = folder
         self._activate = activate
         self._availability = Availability()
@@ -71,6 +73,7 @@ class OpenFleet:
             if len(self._followed) < MOST_FOLLOWED:
                 self._followed.setdefault(site, None)
         self._activate(sorted(sites))
+        self.active = sorted(sites)
 
     def before_rest(self, sites: Collection[str]) -> None:
         self.on_rest(sites)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import wait
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -11,6 +13,7 @@ from roleml.core.logs import logged_warnings
 from roleml.experiments.commands import conductor_of
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.common.submission import Study
+from roleml.hub.execution.ending import saves_elements
 from roleml.hub.execution.fleet_facts import FleetFacts
 from roleml.hub.execution.job import Job
 from roleml.hub.execution.open_fleet import OpenFleet
@@ -22,6 +25,8 @@ from roleml.library.recorder.recording import Recording
 from roleml.library.rounds.clients.rotation import Rotation
 from roleml.runs.place import FLEET_COUNTS, SITE_ABSENCES
 from roleml.runs.reading.reader import Reader
+from roleml.shared.accounting.scopes import measuring
+from roleml.shared.overlapping import in_background
 from roleml.shared.units import counted
 
 #: the file in the folder of the server's part with its `FleetFacts`
@@ -47,13 +52,22 @@ class OpenServer(Server):
         self._rotation: Rotation
         self._facts: FleetFacts
         self._recording: Recording | None = None
+        self._sites_save_elements = any(map(saves_elements, study.configs_for("site", {}).values()))
 
     def _prepare_roles(self) -> None:
         conductor = conductor_of(self._actors[CONDUCTOR])
         self._facts = FleetFacts(self._part / FACTS, conductor, self._log_warnings)
-        self._fleet.on_rest = self._facts.collect
+        self._fleet.on_rest = self._before_rest
         self._rotation = self._fleet.rotation_of(self._actors["server"].roles["coordinator"], self._study)
         self._record_counts()
+
+    def _before_rest(self, sites: Collection[str]) -> None:
+        """Collect the facts and failures of these sites, and wait until their elements are written."""
+        due_s = time.monotonic() + HURRIED_S
+        with measuring(messages_only=True):  # no cost of the round that is running
+            closed = in_background(self._ending.close_sites, sites)
+        self._facts.collect(sites)
+        wait([closed], None if self._sites_save_elements else max(0.0, due_s - time.monotonic()))
 
     def _log_warnings(self, lines: Sequence[LogLine]) -> None:
         if self._recording is not None:
@@ -64,9 +78,12 @@ class OpenServer(Server):
         conductor = conductor_of(self._actors[CONDUCTOR])
         roles = sum(len(config["roles"]) for config in configs.values()) - 1  # without the Conductor
         recording.follow(configs, RECORDER_S)  # these are the hub's own actors, but the broker may be busy
+        self._begin_runs(recording, conductor, {})
         outcome = self._execute(recording, conductor, roles)
-        self._rotation.finish()
-        reports = self._finish_recording(recording, conductor, configs, HURRIED_S)
+        verdict = self._ending.end(
+            lambda: self._fleet.active, lambda _: self._rotation.finish(), HURRIED_S, expects_absence=True
+        )
+        reports = self._finish_recording(recording, verdict, configs, HURRIED_S)
         self._set_outcome(outcome, reports, len(configs), _abridged(logged_warnings.texts()))
 
     def participation(self) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Any
 import pytest
 
 import roleml.essentials as rml
-from roleml.hub.execution.journal import add_journal, last_entries
+from roleml.hub.execution.journal import JOURNAL, add_journal, last_entries, looks_of
 from roleml.library.recorder.entries import RECORD, read_record
 from roleml.library.recorder.record import gaps_of
 from roleml.library.recorder.recording import Recording
@@ -83,3 +84,23 @@ def test_a_server_that_ends_while_it_waits_for_devices_hides_nothing(
     study.record()
     gaps = [] if 2 in steps else ["it lacks entries of device/learner from between two recordings"]
     assert study.found == (steps, gaps)
+
+
+def test_a_look_waits_neither_for_an_absent_site_nor_for_a_silent_one() -> None:
+    may_answer = threading.Event()
+
+    class Silent(rml.Role):
+        @rml.Service()
+        def look(self, *_: object) -> None:
+            may_answer.wait()
+
+    actors = Actors()
+    asker = rml.Role()
+    try:
+        actors.start("conductor", {"asker": asker})
+        actors.start("silent", {JOURNAL: Silent()})
+        assert looks_of(asker, ["absent"], (True, []), 300) == ({}, set())
+        assert looks_of(asker, ["silent"], (True, []), 0.1) == ({}, {"silent"})
+    finally:
+        may_answer.set()
+        actors.stop()

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import html
 import json
+import time
 
 import numpy as np
 import pytest
 import torch
 from safetensors.torch import load_file
 
+from roleml.core.actor.elements import Elements
 from roleml.hub.at_user.fetched_result import summary_lines
 from roleml.hub.at_user.schema_study import schema_from_study
 from roleml.hub.at_user.shown_notes import ShownNotes
@@ -88,6 +90,43 @@ def test_the_timeline_marks_the_site_that_has_died_and_the_hub_gets_the_final_te
     assert list(seen.activity["metrics"].items()) == [
         (name, tested[name]) for name in ("clients.test_accuracy", "clients.test_loss")
     ]
+
+
+def write_weights(model, file):
+    time.sleep(0.2)
+    file.write(b"weights")
+
+
+def write_on_full_disk(model, file):
+    raise OSError(28, "No space left on device")
+
+
+def with_saved_models(serializer):
+    model = {
+        "serializer": f"{__name__}.{serializer}",
+        "serializer_destination": "own.bin",
+        "serializer_mode": "binary",
+    }
+    options = training(**LINEAR, rounds=3, validation=0, test=0)
+    return {**options, "roles": {"client.*": {"trainer": {"impl": {"model": model}}}}}
+
+
+def test_each_site_writes_its_elements_before_it_rests(tmp_path, monkeypatch):
+    finalize = Elements.finalize
+
+    def finalize_only_at_hub(elements, role, *arguments, **options):  # a site may be killed before that
+        if role != "trainer":
+            finalize(elements, role, *arguments, **options)
+
+    monkeypatch.setattr(Elements, "finalize", finalize_only_at_hub)
+    run, _ = OpenSites(tmp_path, monkeypatch, keys=False).run_open(with_saved_models("write_weights"))
+    saved = {file.relative_to(tmp_path).parts[0]: file.read_bytes() for file in tmp_path.rglob("own.bin")}
+    assert saved == {name: b"weights" for cohort in cohorts_of(run) for name in cohort}
+
+
+def test_a_site_that_cannot_write_its_element_fails_the_run(tmp_path, monkeypatch):
+    with pytest.raises(OSError, match="is not saved: .* free some space"):
+        OpenSites(tmp_path, monkeypatch, keys=False).run_open(with_saved_models("write_on_full_disk"))
 
 
 def test_only_an_outage_that_cuts_a_call_short_counts_in_an_open_run():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import sys
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -14,10 +14,10 @@ from unittest.mock import MagicMock, Mock, call
 import pytest
 
 import roleml
-from roleml.experiments.outcome import Outcome
+from roleml.core.actor.last_steps import Closing, Look
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.submission import SCRIPT_FILE, Study, Submission
-from roleml.hub.execution import process, server
+from roleml.hub.execution import ending, process, server
 from roleml.hub.execution.job import BROKER, JOB, SUBMISSION, Job
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.caveats import Caveat, CaveatKind
@@ -39,9 +39,10 @@ CONFIG = {
     "experiment": {"commands": ["call r run"]},
 }
 STUDY = Study("study", CONFIG, ["c1", "c2"], files={"app/a.py": b"a", SCRIPT_FILE: b"s"})
+IDLE = Look([], [], [], [], 0, "", {}, {})
 READY = {
     "version": roleml.__version__,
-    "roles": {name: {"status": "READY"} for name in ("r", "conductor")},
+    "roles": {name: {"status": "READY"} for name in ("actor", "r", "conductor")},
     "sent": {"messages": 1, "nbytes": 5},
 }
 
@@ -55,7 +56,7 @@ class Machine:
         self.coordinator = Mock(FLCoordinator, wait_for_lost=None, _clients=Mock())
         #: the time from which each actor of another machine has started
         self.up_s: dict[str, float] = {}
-        self.parts.conduct.return_value = Outcome({"loss": 0.5}, 1.0, 0, 0, 0, 0)
+        self.parts.conduct.return_value = ({"loss": 0.5}, 1.0)
         self.parts.recording.__enter__.return_value = self.parts.recording
         self.parts.recording.actor.reports_of = self.reports_of
 
@@ -75,6 +76,8 @@ class Machine:
         name = list(self.configs)[-1]
         actor = getattr(self.parts, name)
         actor.reports_of, actor.roles = self.reports_of, {"r": self.coordinator} if name == "server" else {}
+        actor.look.return_value = IDLE
+        actor.close.return_value = Closing([])
         actor.report = lambda: {"running": {"idle": {}, "r": {"run": 1}} if name == "server" else {}}
         return actor
 
@@ -110,7 +113,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     for name in ("conduct", "conductor_of"):
         monkeypatch.setattr(server, name, getattr(parts, name))
     monkeypatch.setattr(server, "Recording", lambda *_, **__: parts.recording)
-    monkeypatch.setattr(server, "LAST_LOGS_S", 0)
+    monkeypatch.setattr(ending, "looks_of", lambda _, actors, *__: (dict.fromkeys(actors, IDLE), set()))
     monkeypatch.setattr(server, "logged_warnings", Mock(texts=list))
     monkeypatch.setattr(sys, "path", sys.path[:])
     return machine
@@ -119,9 +122,9 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
 def test_a_device_builds_only_its_actor_and_gives_an_unsigned_run_no_code(machine: Machine) -> None:
     machine.up_s = {"c1": 99, "server": 99}
     assert machine.run("south") == call(0, state="finished")
-    assert machine.history("start", "guard_names", "add_journal", "update", "wait", "stop") == [
+    assert machine.history("start", "guard_names", "add_journal", "update", "wait", "c2.leave") == [
         *("reporter.start", "guard_names", "add_journal"),
-        *("c2.start", "reporter.update", "c2.wait", "c2.stop"),
+        *("c2.start", "reporter.update", "c2.wait", "c2.leave"),
     ]
     assert (machine.now, machine.configs["c2"]["workdir"]) == (0, machine.folder / "empty")
     assert [(machine.folder / name).exists() for name in ("empty", "code")] == [True, False]
@@ -193,22 +196,22 @@ def test_a_trusted_run_can_import_its_code(machine: Machine, monkeypatch: pytest
 )
 def test_only_an_error_of_the_run_is_reported_as_its_failure(machine: Machine, error: Any, left: Any) -> None:
     machine.parts.c1.wait.side_effect = error
-    assert (machine.run("north"), machine.history("stop")) == (left, ["c1.stop"])
+    assert (machine.run("north"), machine.history("c1.leave")) == (left, ["c1.leave"])
 
 
 def test_the_server_waits_for_all_devices_and_writes_the_folder_of_the_run(machine: Machine) -> None:
     machine.up_s = {"c2": 60}
     assert machine.run("hub", submission_bytes=7) == call(0, state="finished")
     assert 60 <= machine.now <= 65
-    assert machine.history("follow", "catch_up", "conduct", "finish", "server.start", "server.stop") == [
+    assert machine.history("follow", "catch_up", "conduct", "finish", "server.start", "server.leave") == [
         *("server.start", "recording.follow", "recording.catch_up", "conduct"),
-        *("recording.finish", "server.stop"),
+        *("recording.finish", "server.leave"),
     ]
     run, outcome = Run.read(machine.results), json.loads((machine.results / "outcome.json").read_text())
     assert (run.state, run.result, run.command) == ("complete", {"loss": 0.5}, "roleml submit study.yaml")
     assert run.details["hub"] == {"number": 3, "owner": "alice", "devices": {"c1": "north", "c2": "south"}}
     assert [outcome[key] for key in ("actors", "messages_sent", "bytes_sent", "warnings")] == [4, 4, 27, []]
-    assert (machine.parts.conduct.call_args.args[2], machine.coordinator.wait_for_lost) == (3, None)
+    assert (outcome["roles"], machine.coordinator.wait_for_lost) == (3, None)
     assert (machine.results / "config.yaml").exists()
     model = machine.configs["server"]["roles"]["r"]["impl"]["model"]
     assert (model["class"], model["serializer_destination"]) == ("mlp", str(machine.results / "model.npz"))
@@ -242,7 +245,7 @@ def test_scores_of_a_site_whose_data_have_changed_get_a_caveat(
 ) -> None:
     answers = [{"c1": "aa", "c2": "bb"}, {"c1": "aa", "c2": last}]
     monkeypatch.setattr(server, "data_checksums", Mock(side_effect=answers))
-    machine.parts.conduct.return_value = replace(machine.parts.conduct.return_value, result={metric: 0.8})
+    machine.parts.conduct.return_value = ({metric: 0.8}, 1.0)
     machine.run("hub")
     caveats = list(RunNotes.read(machine.results).caveats)
     assert caveats == ([Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS, sites=sites)] if sites else [])
@@ -297,7 +300,7 @@ def test_a_server_that_goes_on_without_devices_says_so(
 def test_a_stopped_server_saves_its_model_and_its_successor_continues_the_run(machine: Machine) -> None:
     machine.parts.conduct.side_effect = [Interruption(signal.SIGTERM), machine.parts.conduct.return_value]
     assert machine.run("hub") == call(143)
-    assert machine.history("discard_role", "server.stop") == ["server.discard_role", "server.stop"]
+    assert machine.history("discard_role", "server.leave") == ["server.discard_role", "server.leave"]
     assert machine.parts.server.discard_role.call_args == call("r")
     stopped = Run.read(machine.results)
     machine.configs.clear()

@@ -106,6 +106,18 @@ def test_a_run_without_any_run_method_fails_unless_a_late_site_may_bring_one(tmp
         end_of(book)
 
 
+def test_a_run_whose_only_run_method_has_lost_its_site_fails_unless_another_may_take_over(tmp_path):
+    absent = set()
+    book = opened(tmp_path, absent)
+    book.admit("center", "p", {}, [])
+    book.admit("worker1", "p", RUNNING, [])
+    absent.add("worker1")
+    with pytest.raises(WaitsError, match=r"^worker1/role$"):
+        end_of(book, is_elastic=True)
+    with pytest.raises(RunEndedError, match=r"no run\(\) has returned: the actor of worker1/role is gone"):
+        end_of(book)
+
+
 def test_a_book_of_a_later_format_is_not_replaced(tmp_path):
     (tmp_path / BOOK).write_text('{"format": 2}')
     with pytest.raises(CommandError, match="has format 2"):

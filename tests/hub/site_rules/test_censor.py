@@ -12,6 +12,7 @@ import roleml.library.data.data
 import roleml.library.frameworks.scikit_learn.model
 import roleml.library.secure.client  # noqa: F401  # the censor knows the phrases of imported modules
 from roleml.core.actor.kept_payloads import NOT_KEPT
+from roleml.core.actor.last_steps import Closing, Look
 from roleml.core.role.types import Message
 from roleml.hub.common.messages import Activity, CheckIn
 from roleml.hub.site_rules import censor as module
@@ -123,12 +124,23 @@ def test_each_kind_of_message_with_a_text_is_censored(
     assert ("Smith" in sent, "…" in sent) == (False, True)
 
 
-def test_the_failed_handlers_of_a_site_are_not_sent(censor: Censor) -> None:
-    codec = Codec(usual=Message)
-    envelope = Envelope(
-        Kind.RESULT, "1", ("north", "actor"), ("hub", ""), "get-failures", answer=Answer.VALUE
-    )
-    assert codec.decode(censor.body(envelope, codec.encode(["Smith"]))) is None
+def test_unfinished_work_is_named_only_with_names_of_the_code_and_channels_that_were_called(
+    censor: Censor,
+) -> None:
+    censor.code_names.add("on_made")
+    censor.body(Envelope(Kind.TASK, "1", ("north", "trainer"), ("hub", "r"), "keep"), Codec().encode(None))
+    known = ["the task north/trainer.keep", "the handler of north/trainer for on_made"]
+    planted = ["the task north/trainer.Smith", "the task north/trainer.987654"]
+    look = censor.look(Look(known, planted, planted, planted, 3, "north/Smith.keep", {}, {}))
+    assert look.awaited == known
+    assert [*look.later, *look.stored, *look.stuck, look.last] == [*["the task …"] * 6, "…"]
+    assert censor.text("KeyError: 'on_made'") == "KeyError: '…'"
+
+
+def test_signed_code_loses_the_first_line_of_an_error_if_a_later_one_is_about_data() -> None:
+    text = f"run() of north/trainer failed: ValueError: Smith\n{OF_DATA.format('Smith')}"
+    (public,) = Censor(lenient=True).closing(Closing([], [text])).failed_runs
+    assert public == "run() of north/trainer failed: ValueError: … (the site's own log has the rest)"
 
 
 @pytest.mark.parametrize("path", ["/srv/ward 3/job.json", "/home/bob/job.json"])

@@ -1,0 +1,106 @@
+"""An actor of a submitted run, which stays reachable until the run has ended."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from typing import Any
+
+from roleml.core.actor.actor import Actor, take_last_step
+from roleml.core.actor.checkpoints import CheckpointError
+from roleml.core.actor.last_steps import Closing, Look
+from roleml.core.context import Context
+from roleml.core.role.types import Stateful
+from roleml.core.run_methods import failed_run
+from roleml.core.status import StatusError
+from roleml.experiments.experiment import CONDUCTOR
+from roleml.shared.deadline import Deadline
+
+logger = logging.getLogger("roleml.hub")
+
+
+class RunActor(Actor):
+    """An actor whose `stop()` only ends the application's roles. The run's process ends it with `leave`.
+
+    So the server still learns of its tasks, its failures and its elements, after a role has stopped it.
+    """
+
+    def __init__(self, context: Context, **options: Any) -> None:
+        super().__init__(context, **options)
+        self._has_stopped = False
+        #: the thread that stops the roles, until it has done so. A `run()` counts until it has ended
+        self._stopper: threading.Thread | None = None
+        self._failed_runs: list[str] = []
+        self.when_returned(self._record_end)
+
+    def _record_end(self, role: str, error: BaseException | None) -> None:
+        if error is not None:
+            self._failed_runs.append(str(failed_run(self.profile.name, role, error)))
+
+    def stop(self, timeout_s: float | None = None) -> bool:
+        """End the application's roles in reverse order, which writes their elements. See `BaseActor.stop`."""
+        if self.killed or self._stopping or self._belongs_to_parent:
+            return super().stop(timeout_s)
+        if self._executes_here():
+            raise StatusError(
+                f"actor {self.profile.name} cannot be stopped by its own handler, as it would wait for "
+                "that handler; stop it from another thread"
+            )
+        runnables = self._parts.runnables
+        with self.management_lock:
+            if self._has_stopped:
+                return True
+            self._stopper = threading.current_thread()
+            self._has_stopped = True
+        is_in_run = runnables.runs_here()
+        try:
+            return self._end_roles(timeout_s)
+        finally:
+            if not is_in_run:
+                self._stopper = None
+
+    def _end_roles(self, timeout_s: float | None) -> bool:
+        kept = set(self._last_steps.own_roles)
+        if self.profile.name == CONDUCTOR:  # the server asks the sites through this role
+            kept.add(CONDUCTOR)
+        names = [name for name in reversed(list(self.roles)) if name not in kept]
+        deadline = Deadline(timeout_s)
+        runnables = self._parts.runnables
+        self._parts.starting.release(names)
+        with self.ctx.activate():
+            late = [name for name in names if not runnables.stop(name, deadline)]
+        for name in names:
+            self.save_last_state(name)
+            if timeout_s is None:
+                self.stop_role(name)
+            else:
+                self._control(name).terminate_within(max(0.0, timeout_s - deadline.waited_s))
+        return not (late or deadline.exhausted)
+
+    def save_last_state(self, name: str) -> None:
+        """Save a checkpoint of a role whose work is done, so that a restarted process has its state."""
+        role = self.roles.get(name)
+        if role is None or not (isinstance(role, Stateful) or type(role).elements):
+            return
+        try:
+            with self.ctx.activate():
+                self.save_checkpoint(name)
+        except (CheckpointError, OSError) as error:
+            logger.warning("the last state of %s/%s is not saved: %s", self.profile.name, name, error)
+
+    def leave(self, timeout_s: float) -> None:
+        """End all roles, and disconnect from the broker."""
+        super().stop(timeout_s)
+
+    def look(self, *arguments: Any) -> Look:
+        """Work like `LastSteps.look`, and count a stop of the roles as work."""
+        look: Look = take_last_step(self, "look", *arguments)
+        stopper = self._stopper
+        if stopper is not None and stopper.is_alive():
+            look = look._replace(awaited=[*look.awaited, f"the stop of {self.profile.name}"])
+        return look._replace(has_stopped=self._has_stopped)
+
+    def close(self) -> Closing:
+        """Work like `LastSteps.close`, and also report the `run()` of a role that has ended."""
+        closing: Closing = take_last_step(self, "close")
+        return closing._replace(failed_runs=list(self._failed_runs))
