@@ -192,6 +192,7 @@ def test_a_restarted_server_does_not_wait_for_an_actor_that_has_stopped_itself(w
     world.until(lambda: app.traces("began") and app.traces("stopped"))
     (server,) = world.processes("hub", number)
     world.kill("hub", server)
+    world.until(lambda: server not in world.processes("hub", number))
     app.release("center")
     stored_run(world, number)
     assert app.traces("began") == ["center", "center"]

@@ -125,7 +125,7 @@ def test_each_site_writes_its_elements_before_it_rests(tmp_path, monkeypatch):
 
 
 def test_a_site_that_cannot_write_its_element_fails_the_run(tmp_path, monkeypatch):
-    with pytest.raises(OSError, match="is not saved: .* free some space"):
+    with pytest.raises(OSError, match=r"is not saved: .* free some space"):
         OpenSites(tmp_path, monkeypatch, keys=False).run_open(with_saved_models("write_on_full_disk"))
 
 
