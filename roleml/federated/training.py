@@ -82,7 +82,9 @@ def train(
         raise CommandError("'test_only' is for files and the command line; call federated.evaluate instead")
     experiment = experiment_of(model=model, data=data, **options)
     if hub is not None:
-        return cast(Trained, _hub_call(hub, output, quiet).submit(experiment, sign, fleet, purpose))
+        return cast(
+            Trained, _hub_call(hub, output, quiet).submit(experiment, sign, fleet, purpose, strict=strict)
+        )
     _refuse_without_hub(sign=sign, fleet=fleet, purpose=purpose)
     overview, outcome = _run_experiment(experiment, output, quiet, strict=strict)
     return Trained(overview, outcome)
