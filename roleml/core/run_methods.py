@@ -5,16 +5,12 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from roleml.shared.errors import RoleMLError
 from roleml.shared.interfaces import Runnable
 from roleml.shared.units import some_of
 from roleml.shared.waiting import take
-
-if TYPE_CHECKING:
-    from roleml.core.actor.actor import BaseActor
 
 
 class RunEndedError(RoleMLError, RuntimeError):
@@ -89,11 +85,6 @@ class RunTable:
         with self._lock:
             return self._awaited <= self._with_own_stop
 
-    def follow(self, actor: BaseActor) -> None:
-        """Await each `run()` of an actor of this process, before its gate opens."""
-        self.expect(actor.profile.name, run_methods_of(actor))
-        actor.when_returned(partial(self.record_end, actor.profile.name))
-
     def record_end(self, actor: str, role: str, error: BaseException | str | None) -> None:
         """Record that a `run()` has returned, or has failed with an error or the text of one."""
         with self._lock:
@@ -147,9 +138,9 @@ class RunTable:
             raise self._failure
 
 
-def run_methods_of(actor: BaseActor) -> dict[str, bool]:
-    """Return each role of an actor that has a `run()`, and whether it has its own `stop()`."""
-    return {name: has_own_stop(role) for name, role in actor.roles.items() if isinstance(role, Runnable)}
+def run_methods_of(roles: Mapping[str, object]) -> dict[str, bool]:
+    """Return each of an actor's roles that has a `run()`, and whether it has its own `stop()`."""
+    return {name: has_own_stop(role) for name, role in roles.items() if isinstance(role, Runnable)}
 
 
 def has_own_stop(role: Runnable) -> bool:

@@ -8,8 +8,7 @@
   hub. `roleml batch` and `roleml record` have no experiment, and only record actors.
 - `checkpoints.py` decides whether a run continues. It rejects other settings, files or samples, and finds the
   run's earlier folder. The folder of checkpoints has `settings.json` and `decisions.json` for that.
-- `commands.py` has the Conductor's commands. `unfinished.py` waits for the work that outlasts them, such as
-  each `run()`, before a simulation ends.
+- `commands.py` has the Conductor's commands. Without any, it waits for each `run()`.
 - `saved_model.py` writes the model and `predictor.json`.
 - `datasets.py` describes the data before a run. `outcome.py` has the result, and `notebook.py` displays it.
 
