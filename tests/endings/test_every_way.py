@@ -2,27 +2,49 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
+from tests.broker.fixtures import vhost_on
 from tests.endings import ways
 from tests.endings.situations import COUNT
 from tests.endings.ways import Application, Stage
+from tests.hub.world import world_on
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 
 IN_ONE_PROCESS = [ways.simulate, ways.virtual, ways.commands, ways.own_deployment, ways.run, ways.hosted]
 IN_SEVERAL_PROCESSES = [ways.workers, ways.remote_workers, ways.processes, ways.batch]
+#: `make test` has quicker tests of these in `tests/hub/test_endings.py`.
+AT_A_HUB = [ways.hub, ways.hub_with_commands]
 #: These have the same ending as another way, so `make test` runs them only in the first situations.
 SIMILAR = [ways.virtual, ways.own_deployment, ways.workers, ways.remote_workers, ways.processes]
 
 
+def marks_of(way, long):
+    if way in AT_A_HUB:
+        return [pytest.mark.long, pytest.mark.broker, pytest.mark.extra]
+    return [pytest.mark.long] if way in long else []
+
+
 def in_each_way(*, but=(), long=SIMILAR):
     rows = [
-        pytest.param(way, id=way.__name__, marks=[pytest.mark.long] if way in long else [])
-        for way in IN_ONE_PROCESS + IN_SEVERAL_PROCESSES
+        pytest.param(way, id=way.__name__, marks=marks_of(way, long))
+        for way in IN_ONE_PROCESS + IN_SEVERAL_PROCESSES + AT_A_HUB
         if way not in but
     ]
     return pytest.mark.parametrize("way", rows)
+
+
+@pytest.fixture(scope="module")
+def world(broker_node, tmp_path_factory):
+    with (
+        vhost_on(broker_node) as vhost,
+        world_on(broker_node, vhost, tmp_path_factory.mktemp("hub"), ["pi1"]) as world,
+    ):
+        world.start_all("hub", "pi1")
+        yield world
 
 
 @pytest.fixture
@@ -67,7 +89,8 @@ def test_jobs_and_callbacks_are_finished(run, source):
 def test_a_failed_task_that_nobody_reads_fails_the_run(run):
     ended = run("IgnoresFailure")
     assert ended.code == 1, ended.output
-    assert "never read its result" in ended.output
+    assert re.search(r"the task \w+/sink.divide failed", ended.output)
+    assert "\\n" not in ended.output
 
 
 @in_each_way()
@@ -100,7 +123,7 @@ def test_a_full_disk_fails_even_a_run_that_is_not_strict(run, way):
     assert "/sink.model is not saved" in ended.output
 
 
-@in_each_way(but=[ways.commands, ways.run])
+@in_each_way(but=[ways.commands, ways.hub_with_commands, ways.run])
 def test_a_run_method_may_stop_its_actor_while_its_tasks_run_elsewhere(run):
     ended = run("StopsItsActor")
     assert (ended.code, ended.marks("returned"), ended.marks("done")) == (0, 1, COUNT), ended.output

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -165,6 +166,31 @@ def processes(stage):
 def batch(stage):
     broker = ("--broker", stage.fixture("double_url"))
     return stage.roleml("batch", stage.actor_list(), "--exit-when-done", *broker, "--output", "runs/1")
+
+
+def hub(stage):
+    return _submit(stage, stage.actor_list())
+
+
+def hub_with_commands(stage):
+    config = stage.run_configuration("ByCommand", commands=["call server/source go"])
+    config["profiles"].pop()
+    del config["roles"]["board2"]
+    return _submit(stage, config)
+
+
+def _submit(stage, config):
+    """Run the sink on a site, and then bring its record and its model into the stage's folder."""
+    world = stage.fixture("world")
+    config = json.loads(json.dumps(config).replace(str(stage.folder / "model.bin"), "model.bin"))
+    broker = "--broker", world.urls["alice"]
+    ended = stage.roleml("submit", config, "--watch", *broker, "--sign", str(world.folder / "keys/alice.key"))
+    if ended.code == 0:
+        number = re.search(r"submitted as run (\d+)", ended.output)[1]
+        run_program(stage.folder, "roleml", "fetch", number, *broker, "-o", "fetched")
+    for file in world.folder.rglob("model.bin"):
+        file.replace(stage.folder / "model.bin")
+    return ended
 
 
 def run(stage):

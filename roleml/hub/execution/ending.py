@@ -10,6 +10,7 @@ from typing import Any
 from roleml.core.actor.last_steps import Closing, Look
 from roleml.core.ending import Verdict, Way, end_run, first_failures
 from roleml.core.role.base import Role
+from roleml.core.run_methods import RunEndedError
 from roleml.hub.execution.journal import closings_of, looks_of
 from roleml.hub.execution.run_actor import RunActor
 from roleml.runs.settings import settings as values_in
@@ -120,6 +121,16 @@ def warn_of_failures(failures: Collection[str]) -> None:
     """Turn the failures that a run tolerates into its warnings."""
     for text in first_failures(list(failures)):
         logger.warning("%s", text)
+
+
+def require_success(verdict: Verdict, *, strict: bool) -> None:
+    """Work like `Verdict.require_success`, but with an error of one line, as a hub shows it."""
+    try:
+        verdict.require_success(strict=strict)
+    except RunEndedError as error:
+        logger.error("%s", error)
+        first_lines = (text.partition("\n")[0] for text in verdict.causes_of_failure(strict=strict))
+        raise RunEndedError("; ".join(first_lines)) from None
 
 
 def saves_elements(config: Mapping[str, Any]) -> bool:
