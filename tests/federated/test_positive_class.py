@@ -82,6 +82,8 @@ def test_the_option_classes_decides(model, classes):
         (["Yes", "no"], [95, 5], "Yes"),
         (["false", "true"], [5, 95], "true"),
         (["Negative", "Positive"], [5, 95], "Positive"),
+        (["churn", "no churn"], [95, 5], "churn"),
+        (["Non-smoker", "smoker"], [5, 95], "smoker"),
         (["a", "b", "c"], [5, 5, 90], "c"),
     ],
 )

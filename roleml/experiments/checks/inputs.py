@@ -39,7 +39,7 @@ def input_warnings(plan: Plan, data: Data | None) -> list[str]:
         warnings += _unused_option_warnings(data)
     else:
         warnings += _unused_column_warnings(table, data.options)
-        if not plan.uses_columns:  # trees and statistics scale nothing
+        if not plan.is_study:
             warnings += _check_outliers(plan, data)
     if not plan.options.test_only:
         warnings += _idle_client_warnings(data)
@@ -54,7 +54,7 @@ def input_warnings(plan: Plan, data: Data | None) -> list[str]:
 
 def _check_outliers(plan: Plan, data: Data) -> list[str]:
     """Raise ValueError if a new training has outliers. A test, and work that has begun, get a warning."""
-    message = describe_outliers(data)
+    message = describe_outliers(data, only_targets=plan.uses_columns)  # trees only sort their inputs
     has_begun = not plan.stored.is_new or plan.stored.classes_of_sweep is not None
     if message and not (has_begun or plan.options.test_only):
         raise ValueError(message)

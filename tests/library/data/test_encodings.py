@@ -40,6 +40,12 @@ def test_another_encoding_is_read_only_with_its_name(encoding, name, bad_lines):
     assert labels.tolist() == DIAGNOSES
 
 
+def test_a_file_in_utf8_is_not_told_to_be_saved_as_utf8():
+    Path("t.csv").write_bytes(TABLE.replace("horečka", "Ř").encode())
+    with pytest.raises(ValueError, match=r"cannot be read as cp1250; .* the file's own, such as utf-8"):
+        read("t.csv", encoding="cp1250")
+
+
 @pytest.mark.parametrize("end", [b"\n", b"\r\n", b"\r"])
 def test_a_late_undecodable_line_is_named_or_skipped(end):
     lines = [b"number,kind", *(b"%d,%d" % (row, row % 2) for row in range(30_000))]

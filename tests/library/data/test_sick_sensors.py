@@ -104,9 +104,10 @@ def test_trees_learn_despite_faulty_readings():
     assert accuracy(train(machines(0, [65535] * 2), "trees", target="state", rounds=3)) > 0.95
 
 
-def test_a_faulty_target_stops_a_regression():
+@pytest.mark.parametrize("model", ["mlp", "trees"])
+def test_a_faulty_target_stops_a_regression(model):
     with pytest.raises(ValueError, match="extreme values in the column 'life'"):
-        train(readings(life={7: 655350}))
+        train(readings(life={7: 655350}), model)
 
 
 def test_a_schema_is_not_printed_with_a_ruined_scale(capsys):

@@ -12,6 +12,8 @@ _MEANINGS = (
     *(("no", "yes"), ("n", "y"), ("false", "true"), ("f", "t"), ("off", "on")),
     *(("negative", "positive"), ("neg", "pos"), ("absent", "present")),
 )
+#: the beginning of a label such as "no churn" or "non-smoker"
+_NEGATION = "(no|not|non)[-_ ]?"
 _NUMBER = re.compile(r"[-+]?\d+(\.\d+)?")
 
 
@@ -41,4 +43,5 @@ def _is_positive(label: str, other: str) -> bool:
     """Return True if the names alone make `label` the positive class, as 1 beside 0, or yes beside no."""
     if _NUMBER.fullmatch(label) and _NUMBER.fullmatch(other):
         return float(label) > float(other)
-    return (other.casefold(), label.casefold()) in _MEANINGS
+    label, other = label.casefold(), other.casefold()
+    return (other, label) in _MEANINGS or bool(re.fullmatch(_NEGATION + re.escape(label), other))

@@ -118,6 +118,8 @@ class TextFile:
         remedy = "save the file as UTF-8, or set 'encoding'"
         if is_at_site():
             remedy = "the site's owner has to save it as UTF-8, or set 'encoding' in the site's file"
+        if not self.encoding.lower().startswith(("utf-8", "utf8")):
+            remedy = "this 'encoding' may come from the run. Set it to the file's own, such as utf-8"
         return ValueError(
             f"line {line} of {self.path} cannot be read as {self.encoding}; {remedy}: cp1252 for Excel's CSV "
             "in Western Europe and America, cp1250 in Central Europe, or utf-16 for its Unicode text"
