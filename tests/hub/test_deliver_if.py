@@ -423,12 +423,32 @@ def test_by_default_a_model_that_cannot_be_compared_is_delivered(plain_nights, o
     assert any("delivered without a comparison" in line and reason in line for line in plain_nights.said)
 
 
-def test_by_default_a_model_is_delivered_if_the_sites_lack_a_column_of_the_model_in_use(plain_nights):
-    plain_nights.run(LIFE)
-    for name, table in plain_nights.tables.items():
-        table.drop(columns="shake").to_csv(plain_nights.folder / f"{name}.csv", index=False)
-    plain_nights.run(LIFE | {"columns": ["heat"]}, deliver_if=None)
-    assert plain_nights.in_use() == 2
+@pytest.mark.parametrize(
+    ("fixture", "lacking"), [("plain_nights", NAMES), ("nights", NAMES), ("nights", NAMES[:1])]
+)
+def test_by_default_sites_that_lack_a_column_of_the_model_in_use_test_the_new_one(fixture, lacking, request):
+    nights = request.getfixturevalue(fixture)
+    nights.run(LIFE)
+    for name in lacking:
+        nights.tables[name].drop(columns="shake").to_csv(nights.folder / f"{name}.csv", index=False)
+    night = nights.run(LIFE | {"columns": ["heat"]}, deliver_if=None)
+    assert night.run.returned["clients.test_mae"] == pytest.approx(nights.values(night, "life").mean(), 1e-4)
+    assert "comparison" not in night.run.returned  # beside the sum of all tests, it would reveal a site's
+    assert nights.in_use() == 2
+
+
+def test_by_default_a_site_that_forbids_a_column_of_the_model_in_use_takes_part(plain_nights):
+    nights = plain_nights
+    nights.run(LIFE)
+    rules = {"columns": {"patients": {"never": ["shake"]}}}
+    options = LIFE | {"columns": ["heat"]}
+    use = judge_run(nights.sites.settings("north", rules), QUEUED, nights.prepare(options, deliver_if=None))
+    assert "shake" not in use.columns
+    assert not use.compares_with
+    night = nights.run(options, rules, deliver_if=None)
+    assert night.run.returned["clients.test_mae"] == pytest.approx(nights.values(night, "life").mean(), 1e-4)
+    assert "comparison" not in night.run.returned
+    assert nights.in_use() == 2
 
 
 def test_only_the_default_lets_a_run_wait_for_a_hub_that_is_offline(plain_nights, place, monkeypatch):

@@ -42,7 +42,8 @@ def with_comparison(submission: Submission, in_use: DeliveredModel, key_file: Pa
     is_own = key_file is not None and sign(earlier.content, key_file) == earlier.signature
     # The hub could invent a model in use. So a signature never covers code that the user has not signed.
     may_name_code = is_own or key_file is None
-    if key_file is None and earlier.signature and not Gate.of(study.fleet).not_worse:
+    is_required = Gate.of(study.fleet).not_worse
+    if key_file is None and earlier.signature and not is_required:
         may_name_code = False  # the sites would refuse the whole run for that code
     obstacle = _other_task(study, in_use) or _other_code(study, in_use, may_name_code=may_name_code)
     if obstacle:
@@ -56,7 +57,7 @@ def with_comparison(submission: Submission, in_use: DeliveredModel, key_file: Pa
         code = _code_of_model(study)
     elif code is not None and is_own:
         files |= _changed_modules(earlier.study, study)
-    elements = {"model_in_use": _model_element(in_use.description, weights_name, code)}
+    elements = {"model_in_use": _model_element(in_use.description, weights_name, code, is_required)}
     reading = _reading_of_model(in_use.description, _test_reading(study))
     if reading != _test_reading(study):
         elements["dataset_in_use"] = {"constructor": "data", "constructor_args": {**reading, "part": "all"}}
@@ -185,7 +186,9 @@ def _changed_modules(earlier: Study, study: Study) -> dict[str, bytes]:
     return {f"{EARLIER_CODE}/{path}": code for path, code in files.items()}
 
 
-def _model_element(description: Mapping[str, Any], weights: str, code: str | None) -> dict[str, Any]:
+def _model_element(
+    description: Mapping[str, Any], weights: str, code: str | None, is_required: bool
+) -> dict[str, Any]:
     """Return the configuration of a `ModelInUse`."""
     has_started_from_run = bool(value_at(description, "short_form", "federated", "start_from"))
     building = {
@@ -194,6 +197,7 @@ def _model_element(description: Mapping[str, Any], weights: str, code: str | Non
         "short_form": {"federated": {"start_from": has_started_from_run}},
     }
     arguments = {"weights": weights, "description": building, "schema": description["schema"]}
+    arguments["is_required"] = is_required
     if code is not None:
         arguments["code"] = {"class": code}
     return {"class": f"{ModelInUse.__module__}.{ModelInUse.__name__}", "constructor_args": arguments}

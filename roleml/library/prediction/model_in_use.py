@@ -37,6 +37,7 @@ class ModelInUse:
         weights: the name of the sent file with the model's weights.
         description: the parts of the model's `predictor.json` that build it, except for its `schema`.
         code: `{"class": NAME}` if the model is code. A site judges each name under the key `class`.
+        is_required: False if a site that cannot compare the models still reports the new one's scores.
     """
 
     def __init__(
@@ -45,7 +46,9 @@ class ModelInUse:
         description: Mapping[str, Any],
         schema: Mapping[str, Any],
         code: Mapping[str, str] | None = None,
+        is_required: bool = True,
     ) -> None:
+        self.is_required = is_required
         self._weights = weights
         self._description = {**description, "schema": schema}
         self._classes = Schema.of(schema).classes

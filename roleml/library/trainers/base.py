@@ -5,11 +5,12 @@ from __future__ import annotations
 import copy
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property, partial
 from typing import Any
 
 from roleml.core.actor.actor import is_simulated
+from roleml.core.advisories import OptionalSearch
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, Service, Task
@@ -143,8 +144,8 @@ class BaseModelMaintainer(Role):
         `part`. With `scores`, the answer has the counts of a `Tally` as `tally`. The answer for the part
         `test` has `has_groups` if its samples are not independent, since they were read with `group`.
         Without a `dataset_test`, that answer has `lacks_test_set`. With a `model_in_use`, it has the terms of
-        the comparison as `paired`. If that comparison fails, so does the test. Outside of simulations,
-        `series` has the terms of `roleml.library.scoring.series_terms`.
+        the comparison as `paired`. If a required comparison fails, so does the test. Outside of
+        simulations, `series` has the terms of `roleml.library.scoring.series_terms`.
         """
         self.require_public()
         with self.lock:
@@ -153,11 +154,14 @@ class BaseModelMaintainer(Role):
                 loaded_model, self.dataset_test, validation_data(self), part, scores
             )
             if part == "test" and answer["data_size"] and self.model_in_use.implemented:
-                own_data = self.dataset_in_use() if self.dataset_in_use.implemented else None
-                with self.__loaded(update, layers, personalize_with):
-                    paired = self.model_in_use().compare(self.model(), self.dataset_test(), own_data)
-                if has_samples(paired) or within_sum.get():
-                    answer["paired"] = paired
+                in_use = self.model_in_use()
+                optional = OptionalSearch("the model in use", "this site does not compare the two models")
+                with nullcontext() if in_use.is_required else optional:
+                    own_data = self.dataset_in_use() if self.dataset_in_use.implemented else None
+                    with self.__loaded(update, layers, personalize_with):
+                        paired = in_use.compare(self.model(), self.dataset_test(), own_data)
+                    if has_samples(paired) or within_sum.get():
+                        answer["paired"] = paired
         if metrics is not None:
             self._report_test(metrics)
         return answer

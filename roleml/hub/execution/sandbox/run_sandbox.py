@@ -34,7 +34,7 @@ from roleml.hub.execution.sandbox.file_view import Access, FileView, real_path
 from roleml.hub.execution.sandbox.software import add_model_caches, add_software, modules_in
 from roleml.hub.site_rules.enforcement import check_rules, payer_for
 from roleml.hub.site_rules.keyring import KEY_LINE
-from roleml.hub.site_rules.policy import own_configs, proposal_of, runs_script
+from roleml.hub.site_rules.policy import own_configs, proposal_of, runs_script, without_forbidden_comparison
 from roleml.hub.site_rules.rules import Sandbox
 from roleml.hub.site_rules.run_files import personal_model_folder, scores_file
 from roleml.hub.site_rules.tracebacks import ERROR_LOG
@@ -84,6 +84,7 @@ class RunSandbox:
             OSError, ValueError: the sandbox cannot be built, or the run breaks a rule of the site.
         """
         submission = Submission.unpack(packed, has_weights=False)
+        submission = without_forbidden_comparison(self._settings, self._job.assignment, submission)
         payer = None
         if self._settings.name != HUB:
             run = proposal_of(self._settings, self._job.assignment, submission)
