@@ -73,7 +73,7 @@ class Floors:
     is_hub: bool = False
     #: only at the hub: false if the run's sites have `verify_keys: false`
     sites_verify_keys: bool = True
-    #: only at the hub: true if outliers at a site fail the run
+    #: true if outliers at a site fail the run. Sites then report them with each validation too
     stops_at_outliers: bool = False
     #: the splits other than "train" on which a handwritten run trains
     training_splits: list[str] = field(default_factory=list)

@@ -19,6 +19,7 @@ from roleml.library.data.divided_data import outliers_at_site
 from roleml.library.data.generic.counting import Passes, count_samples, shown_pass
 from roleml.library.data.generic.views import DatasetViewFactory
 from roleml.library.data.series_data import SeriesShare
+from roleml.library.floors import floors
 from roleml.library.models.bases import Testable
 from roleml.library.prediction.calibration import Calibration
 from roleml.library.prediction.flag_counts import flag_terms
@@ -121,7 +122,8 @@ class LocalTester:
                 answer["tally"] = tally.to_message(with_pixels=is_simulated(self._role))
             if part == "test" and has_groups(data()):
                 answer["has_groups"] = True
-            if part == "test" and (outliers := outliers_at_site(data())):
+            # In a run that goes on, the sums of many rounds would tell which site has the outliers.
+            if (part == "test" or floors().stops_at_outliers) and (outliers := outliers_at_site(data())):
                 answer["outliers"] = outliers
             if part == "test" and not is_simulated(self._role):  # a simulation measures these on its data
                 terms = self._series_terms(data(), scores)

@@ -99,6 +99,14 @@ def test_a_spike_fails_a_run_with_a_given_schema_unless_it_was_queued_without_th
     assert not sites.run(Submission.of(replace(new.study, stops_at_outliers=False), None), {}).error
 
 
+@pytest.mark.parametrize("updates", ["secure-sum", None])
+def test_a_spike_fails_the_first_validation_and_needs_no_final_test(tmp_path, monkeypatch, updates):
+    write_tables(tmp_path)
+    append(tmp_path, "south", "\nzq,65535,50000,flu,zq,no\n")
+    sites = Sites(tmp_path, monkeypatch, "north", "south", keys=bool(updates))
+    assert SPIKE in sites.run(network_run(updates=updates, test=0), {}).error
+
+
 @pytest.mark.parametrize(
     ("options", "text"),
     [
