@@ -158,13 +158,15 @@ def with_guesses_of_earlier_runs(experiment: Experiment, folder: Path) -> Experi
     """
     folders = [outcome.parent for outcome in sorted(folder.glob(f"*seed=*/{OUTCOME}"))]
     complete = [own for own in folders if exists(own / RUN) and not _REPLACED.search(own.name)]
-    earlier_settings = [Run.read(own).settings for own in complete]
+    earlier_runs = list(map(Run.read, complete))
+    earlier_settings = [run.settings for run in earlier_runs]
     if any(map(has_first_guesses, earlier_settings)):
         return experiment.with_decisions(FIRST_SWEEP)
     if not complete or not experiment.short:
         return experiment
     decisions = StoredDecisions(
         lacks_detector_defaults=any(map(lacks_detector_defaults, earlier_settings)),
+        lacks_guesses=any(run.versions.get("roleml", "0.").startswith(("0.", "1.")) for run in earlier_runs),
         classes_of_sweep=list(map(_classes_of, complete)),
     )
     return experiment.with_decisions(decisions)
