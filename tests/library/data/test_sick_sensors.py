@@ -154,6 +154,7 @@ def test_start_from_stops_at_a_new_spike_warns_of_a_spoilt_scale_and_keeps_the_r
         (lambda random: np.append(random.uniform(20, 90, 3600), 65535), True),
         (lambda random: np.append(random.uniform(20, 90, 30_000), -32768), True),
         (lambda random: np.append(random.lognormal(size=3600), 65535), True),
+        (lambda random: np.append(random.lognormal(3, 1.3, 2000), [65535] * 2), True),
         (lambda random: np.append(random.poisson(0.2, 3600), 65535.0), True),
         (lambda random: np.append(random.uniform(20, 90, 3000), [65535] * 600), True),
     ],

@@ -21,7 +21,9 @@ _FEWEST_VALUES = 20
 _COMPACT = 4
 #: the largest deviation of such a column, in widths of its central 90%; a normal distribution has 0.3
 _COMPACT_LIMIT = 1.5
-#: the largest deviation of any column, in interquartile ranges; log-normal incomes have about 15
+#: the same for a column with a long tail; log-normal incomes have about 2
+_LONG_TAIL_LIMIT = 8
+#: the largest deviation of any column, in interquartile ranges; these incomes have about 15
 _SKEWED_LIMIT = 200
 
 
@@ -49,6 +51,8 @@ def has_inflated_deviation(figures: Mapping[str, Any]) -> bool:
             return bool(deviation > _COMPACT_LIMIT * central)
         if not spread or quantiles["5%"] == quantiles["25%"]:  # one value, such as 0, is very common
             spread = central
+        elif deviation > _LONG_TAIL_LIMIT * central:
+            return True
     return bool(0 < _SKEWED_LIMIT * spread < deviation)
 
 
