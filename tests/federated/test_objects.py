@@ -17,6 +17,7 @@ from torch.utils.data import DataLoader, SubsetRandomSampler, TensorDataset, Wei
 
 from roleml import federated
 from roleml.core.builders.errors import ConfigError
+from roleml.library.data.common import batch_transform
 from roleml.library.data.data import read
 from roleml.library.scoring.tally import Tally
 from tests.federated.tutorial_tasks import TASKS, Items, N, Tagger, mlp, pixel_net
@@ -172,6 +173,14 @@ def test_transforms_that_move_images_without_their_masks_stop_a_run(
         train(nn.Conv2d(1, 2, 1), data, transforms=transforms, rounds=1)
     with pytest.raises(ValueError, match="use 'augment'"):
         read(data, transforms=transforms, test=0.2).batches(part="test")
+
+
+def test_a_resumed_run_keeps_transforms_that_move_only_the_images(monkeypatch: pytest.MonkeyPatch) -> None:
+    options = {"transforms": ["RandomHorizontalFlip"], "checkpoint": "saved", "resume": True}
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(batch_transform, "misalignment_error", lambda _: "")
+        begun = train(nn.Conv2d(1, 2, 1), (IMAGES, MASKS), rounds=1, **options)
+    assert train(nn.Conv2d(1, 2, 1), (IMAGES, MASKS), rounds=2, **options).folder == begun.folder
 
 
 def test_transforms_may_change_the_colours_of_images_with_masks() -> None:

@@ -17,7 +17,7 @@ from roleml.library.data.common.options import (
     REBATCHED_PARTS,
 )
 from roleml.library.data.common.time_steps import canonical_step
-from roleml.library.data.divided_data import axis_error, mask_error
+from roleml.library.data.divided_data import preprocessing_error
 from roleml.library.frameworks.table import arguments_found_by_trial, framework_of
 
 #: the options that a new run must share with a stored model in order to inherit its format
@@ -31,7 +31,7 @@ def format_of_sample(plan: Plan) -> SampleFormat:
     """Return the decisions of a plan whose data are on this machine. This tries a torch module on them."""
     data = plan.data
     assert data is not None
-    if error := axis_error(data) or mask_error(data):  # the sites get these scales and transforms
+    if error := preprocessing_error(data):  # the sites get these scales and transforms
         raise ValueError(error)
     # the schema has the classes
     not_guessed = {*plan.given, *DIVISION, "source", "schema", "classes", IN_STEPS, HIDES_RARE_NAMES}
