@@ -6,6 +6,7 @@ their evidence as files in `FOLDER`.
 
 from __future__ import annotations
 
+import threading
 import time
 from pathlib import Path
 
@@ -95,6 +96,22 @@ class StopsItsActor(SendsTasks):
         self.base.stop()
         time.sleep(0.3)
         mark("returned")
+
+
+class FailsLateInStop(Source, rml.Runnable):
+    """Its `stop()` goes on after its `run()` has returned."""
+
+    needs_no_checkpoint = True
+    has_stopped = threading.Event()
+
+    def run(self):
+        self.has_stopped.wait()
+
+    def stop(self):
+        self.has_stopped.set()
+        time.sleep(1)
+        mark("stopped")
+        raise ZeroDivisionError
 
 
 class IgnoresFailure(Source):

@@ -112,6 +112,13 @@ def test_a_run_method_may_stop_the_only_actor(run):
     assert (ended.code, ended.marks("returned")) == (0, 1), ended.output
 
 
+@pytest.mark.parametrize("way", [ways.commands, ways.hosted])
+def test_a_stop_method_that_outlasts_its_run_method_is_finished_and_judged(run):
+    ended = run("FailsLateInStop")
+    assert (ended.code, ended.marks("stopped")) == (1, 1), ended.output
+    assert "ZeroDivisionError" in ended.output
+
+
 @pytest.mark.long
 @in_each_way(but=[ways.virtual])
 def test_a_model_may_take_long_to_write(run):
