@@ -6,6 +6,7 @@ their evidence as files in `FOLDER`.
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from pathlib import Path
@@ -19,6 +20,11 @@ COUNT = 6
 
 def mark(name):
     (FOLDER / f"mark-{name}").touch()
+
+
+def await_mark(name):
+    while not (FOLDER / f"mark-{name}").exists():
+        time.sleep(0.05)
 
 
 class Runner(rml.Runnable):
@@ -72,6 +78,18 @@ class SendsTasks(Source):
     def work(self):
         for x in range(COUNT):
             self.call_task("sink", "keep", {"x": x})
+
+
+class AwaitsTasks(Source):
+    def work(self):
+        for task in [self.call_task("sink", "keep", {"x": x}) for x in range(COUNT)]:
+            task.result()
+
+
+class LeavesAtSecondTry(Source):
+    def work(self):
+        self.call_task("sink", "keep", {"x": 0})
+        await_mark("retried")
 
 
 class SubmitsJobs(Source):
@@ -159,6 +177,13 @@ class FailsOnEvents(Sink):
         raise ZeroDivisionError
 
 
+class DiesOnEvents(Sink):
+    @rml.EventHandler("source", "made", expand=True)
+    def on_made(self, source, x):
+        time.sleep(2)
+        os._exit(1)
+
+
 class Rebounds(Sink):
     rebound = rml.Event()
 
@@ -182,6 +207,26 @@ class Learns(Sink):
         while not self.model.implemented:  # `hosted` gets it only after the start
             time.sleep(0.1)
         self.model().append(x)
+
+
+class LearnsBriefly(Learns, rml.Runnable):
+    """Its `run()` returns as soon as it has learned something."""
+
+    needs_no_checkpoint = True
+
+    def run(self):
+        while not self.model():
+            time.sleep(0.01)
+
+
+class Crashes(Sink):
+    @rml.Task(expand=True)
+    def keep(self, caller, x):
+        if (FOLDER / "mark-tried").exists():
+            mark("retried")
+            time.sleep(2)
+        mark("tried")
+        os._exit(1)
 
 
 def save(model, file):

@@ -119,6 +119,13 @@ def test_a_stop_method_that_outlasts_its_run_method_is_finished_and_judged(run):
     assert "ZeroDivisionError" in ended.output
 
 
+@pytest.mark.parametrize(("way", "flags"), [(ways.processes, []), (ways.batch, ["--restart", "on-failure"])])
+def test_a_process_that_dies_in_its_last_handler_fails_the_run(run, flags):
+    ended = run("Emits", "DiesOnEvents", flags=flags)
+    assert ended.code == 1, ended.output
+    assert "board1 ended with exit code 1 before it could confirm" in ended.output
+
+
 @pytest.mark.long
 @in_each_way(but=[ways.virtual])
 def test_a_model_may_take_long_to_write(run):
