@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from roleml.core.actor.actor import take_last_step
 from roleml.core.actor.calls import Invocation
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role
@@ -16,6 +17,7 @@ from roleml.core.role.channels import Service, Task
 from roleml.core.role.exceptions import CallerError, HandlerError, TaskResultTimeoutError
 from roleml.core.role.types import TaskInvocation
 from roleml.core.status import Status
+from roleml.messaging.requests import Pending
 from roleml.shared.executors import Instant
 from tests.actors import DEADLINE_S, Actors, Gate, Probe, at, in_thread, wait_until
 
@@ -232,6 +234,26 @@ def test_an_instant_callback_runs_in_the_thread_that_ends_the_task(probe: Probe,
     handler = worker.gate.entered()
     worker.gate.open()
     assert calls.get(timeout=DEADLINE_S) == (handler, task)
+
+
+def test_a_callback_is_work_from_the_moment_at_which_its_task_is_none(
+    probe: Probe, worker: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    work: queue.SimpleQueue[Any] = queue.SimpleQueue()
+    succeed = Pending.succeed
+
+    def look_first(pending: Pending, value: Any) -> Any:
+        if pending.channel == "wait":
+            work.put(take_last_step(actor, "look", True, []).awaited)
+        return succeed(pending, value)
+
+    actor: Any = probe.base
+    probe.call_task("worker", "wait").add_done_callback(lambda _: None)
+    worker.gate.entered()
+    monkeypatch.setattr(Pending, "succeed", look_first)
+    worker.gate.open()
+    assert work.get(timeout=DEADLINE_S) == (f"a task's callback at {actor.profile.name}",)
+    wait_until(lambda: not take_last_step(actor, "look", True, []).awaited)
 
 
 def test_a_callback_is_also_called_after_a_failure(probe: Probe) -> None:
