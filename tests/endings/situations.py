@@ -6,6 +6,8 @@ their evidence as files in `FOLDER`.
 
 from __future__ import annotations
 
+import os
+import threading
 import time
 from pathlib import Path
 
@@ -18,6 +20,11 @@ COUNT = 6
 
 def mark(name):
     (FOLDER / f"mark-{name}").touch()
+
+
+def await_mark(name):
+    while not (FOLDER / f"mark-{name}").exists():
+        time.sleep(0.05)
 
 
 class Runner(rml.Runnable):
@@ -73,6 +80,18 @@ class SendsTasks(Source):
             self.call_task("sink", "keep", {"x": x})
 
 
+class AwaitsTasks(Source):
+    def work(self):
+        for task in [self.call_task("sink", "keep", {"x": x}) for x in range(COUNT)]:
+            task.result()
+
+
+class LeavesAtSecondTry(Source):
+    def work(self):
+        self.call_task("sink", "keep", {"x": 0})
+        await_mark("retried")
+
+
 class SubmitsJobs(Source):
     def work(self):
         for x in range(COUNT):
@@ -95,6 +114,22 @@ class StopsItsActor(SendsTasks):
         self.base.stop()
         time.sleep(0.3)
         mark("returned")
+
+
+class FailsLateInStop(Source, rml.Runnable):
+    """Its `stop()` goes on after its `run()` has returned."""
+
+    needs_no_checkpoint = True
+    has_stopped = threading.Event()
+
+    def run(self):
+        self.has_stopped.wait()
+
+    def stop(self):
+        self.has_stopped.set()
+        time.sleep(1)
+        mark("stopped")
+        raise ZeroDivisionError
 
 
 class IgnoresFailure(Source):
@@ -142,6 +177,13 @@ class FailsOnEvents(Sink):
         raise ZeroDivisionError
 
 
+class DiesOnEvents(Sink):
+    @rml.EventHandler("source", "made", expand=True)
+    def on_made(self, source, x):
+        time.sleep(2)
+        os._exit(1)
+
+
 class Rebounds(Sink):
     rebound = rml.Event()
 
@@ -165,6 +207,26 @@ class Learns(Sink):
         while not self.model.implemented:  # `hosted` gets it only after the start
             time.sleep(0.1)
         self.model().append(x)
+
+
+class LearnsBriefly(Learns, rml.Runnable):
+    """Its `run()` returns as soon as it has learned something."""
+
+    needs_no_checkpoint = True
+
+    def run(self):
+        while not self.model():
+            time.sleep(0.01)
+
+
+class Crashes(Sink):
+    @rml.Task(expand=True)
+    def keep(self, caller, x):
+        if (FOLDER / "mark-tried").exists():
+            mark("retried")
+            time.sleep(2)
+        mark("tried")
+        os._exit(1)
 
 
 def save(model, file):

@@ -135,6 +135,20 @@ def test_a_run_method_may_stop_the_only_actor(run):
     assert (ended.code, ended.marks("returned")) == (0, 1), ended.output
 
 
+@pytest.mark.parametrize("way", [ways.commands, ways.hosted])
+def test_a_stop_method_that_outlasts_its_run_method_is_finished_and_judged(run):
+    ended = run("FailsLateInStop")
+    assert (ended.code, ended.marks("stopped")) == (1, 1), ended.output
+    assert "ZeroDivisionError" in ended.output
+
+
+@pytest.mark.parametrize(("way", "flags"), [(ways.processes, []), (ways.batch, ["--restart", "on-failure"])])
+def test_a_process_that_dies_in_its_last_handler_fails_the_run(run, flags):
+    ended = run("Emits", "DiesOnEvents", flags=flags)
+    assert ended.code == 1, ended.output
+    assert "board1 ended with exit code 1 before it could confirm" in ended.output
+
+
 @pytest.mark.long
 @in_each_way(but=[ways.virtual])
 def test_a_model_may_take_long_to_write(run):
