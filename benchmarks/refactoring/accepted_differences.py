@@ -37,6 +37,9 @@ class Accepted:
 _TIED_ROUNDS = (
     "tests/federated/test_tied_rounds.py::test_the_result_has_the_lowest_loss_of_the_most_accurate_rounds"
 )
+_REPEATED_PATIENTS = (
+    "tests/federated/test_true_scores.py::test_the_score_on_repeated_patients_is_that_on_new_ones"
+)
 #: A new release empties this list.
 ACCEPTED: list[Accepted] = [
     Accepted(
@@ -82,6 +85,38 @@ ACCEPTED: list[Accepted] = [
         ["submission/logistic"],
         ["roles", "roles/server/coordinator/options/metric"],
         "tests/hub/test_linear_models.py::test_sites_with_the_rules_of_an_invitation_reach_the_fit_on_all_rows",
+    ),
+    Accepted(
+        ["trees/histograms", "trees/bagging", "trees/regression", "trees/secure-sum", "resumed/trees"],
+        ["model.json*", "result*", "rounds*"],
+        _REPEATED_PATIENTS,
+    ),
+    Accepted(["predictions/trees"], ["loaded*", "returned*"], _REPEATED_PATIENTS),
+    Accepted(["data/table"], ["rounds*"], _REPEATED_PATIENTS),
+    Accepted(
+        ["data/table-regression", "resumed/logistic"],
+        ["model.npz*", "result*", "rounds*"],
+        _REPEATED_PATIENTS,
+    ),
+    Accepted(["data/table-regression"], ["roles", "roles/*/scale*"], _REPEATED_PATIENTS),
+    Accepted(
+        ["submission/table", "submission/gossip", "submission/logistic"],
+        ["roles/*/schema/*"],
+        _REPEATED_PATIENTS,
+    ),
+    Accepted(["submission/logistic"], ["roles/*/consensus/*"], _REPEATED_PATIENTS),
+    Accepted(
+        [
+            f"submission/{name}"
+            for name in ("table", "gossip", "trees", "logistic", "built", "stream", "images-as-targets")
+        ],
+        ["roles", "roles/*/guesses/*"],
+        "tests/hub/test_true_scores.py::test_each_site_keeps_a_patient_in_one_split",
+    ),
+    Accepted(
+        ["submission/trees"],
+        ["roles/server/coordinator/options/classes"],
+        "tests/federated/test_positive_class.py::test_trees_on_sites_decide_from_the_sum_of_all",
     ),
 ]
 

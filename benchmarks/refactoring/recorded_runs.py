@@ -25,9 +25,7 @@ from torch.utils.data import DataLoader, TensorDataset
 #: the keyword arguments of `federated.train` or `federated.statistics`, or an application's configuration
 Options = dict[str, Any]
 
-ALGORITHMS = (
-    "fedavg fedprox scaffold fednova fedbn ditto fedadam fedyogi fedadagrad fedavgm median trimmed-mean"
-).split()
+ALGORITHMS = ("fedavg fedprox scaffold fednova fedbn ditto fedadam fedyogi fedadagrad fedavgm median").split()
 UPDATES = {
     "small": "small",
     "tiny": "tiny",
@@ -81,6 +79,8 @@ def list_trainings() -> dict[str, Options]:
         runs[f"architecture/{architecture}/torch"] = {**buffers, "architecture": architecture}
     for algorithm in ALGORITHMS:
         runs[f"algorithm/{algorithm}"] = {**buffers, "algorithm": algorithm, "sizes": [1, 1, 2, 3]}
+    trimmed_mean = {"type": "trimmed-mean", "options": {"beta": 0.25}}
+    runs["algorithm/trimmed-mean"] = {**buffers, "merger": trimmed_mean, "sizes": [1, 1, 2, 3]}
     for name, steps in UPDATES.items():
         runs[f"updates/{name}"] = {**built_in, "updates": steps}
     return runs | {

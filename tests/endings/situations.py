@@ -132,6 +132,17 @@ class FailsLateInStop(Source, rml.Runnable):
         raise ZeroDivisionError
 
 
+class DropsJobs(SubmitsJobs):
+    def work(self):
+        super().work()
+        self.base.stop()
+
+
+class Waits(Source):
+    def work(self):
+        time.sleep(2)
+
+
 class IgnoresFailure(Source):
     def work(self):
         self.call_task("sink", "divide")

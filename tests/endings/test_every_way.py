@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 import pytest
@@ -147,6 +148,28 @@ def test_a_process_that_dies_in_its_last_handler_fails_the_run(run, flags):
     ended = run("Emits", "DiesOnEvents", flags=flags)
     assert ended.code == 1, ended.output
     assert "board1 ended with exit code 1 before it could confirm" in ended.output
+
+
+@in_each_way(but=[ways.commands, ways.hub_with_commands, ways.run])
+def test_a_run_method_that_stops_its_actor_before_its_jobs_fails_the_run(run):
+    ended = run("DropsJobs")
+    assert ended.code == 1, ended.output
+    assert "wait for their futures, or cancel them" in ended.output
+
+
+@pytest.mark.parametrize("way", [ways.virtual])
+def test_an_element_of_a_crashed_actor_fails_the_run(run, tmp_path):
+    (tmp_path / "devices.yaml").write_text("board1: {running: [[0, 1], [60, null]]}")
+    ended = run("Waits", "Learns", "save", flags=["--devices", "devices.yaml"])
+    assert ended.code == 1, ended.output
+    assert re.search("board1/sink.model is not saved: .* crashed", " ".join(ended.output.split()))
+
+
+@pytest.mark.parametrize("way", [ways.virtual])
+def test_the_duration_of_a_run_includes_the_work_of_its_ending(run):
+    run_folder = next(run("SendsTasks").folder.glob("runs/*"))
+    seconds = json.loads((run_folder / "outcome.json").read_text())["seconds"]
+    assert seconds == pytest.approx(COUNT * 0.3, rel=0.05)  # simulated seconds, so this is no measurement
 
 
 @pytest.mark.long

@@ -122,7 +122,7 @@ def test_a_trimmed_mean_that_has_trimmed_nothing_resumes_as_the_plain_mean(monke
 
 
 @pytest.mark.parametrize(("model", "is_read"), [("mlp", False), ("mlp", True), ("trees", False)])
-def test_a_test_file_among_the_clients_stops_a_new_and_a_resumed_training(model, is_read, monkeypatch):
+def test_a_test_file_among_the_clients_stops_only_a_new_training(model, is_read, monkeypatch):
     Path("clinics/test.csv").write_text(Path("clinics/north.csv").read_text().replace("\n1,", "\n9,"))
 
     def options():
@@ -133,8 +133,11 @@ def test_a_test_file_among_the_clients_stops_a_new_and_a_resumed_training(model,
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(reader_choice, "_held_out_error", lambda *_: "")
         begun = train(1, **options())
-    for checkpoint in ("saved", "new"):
-        with pytest.raises(ValueError, match=r"would be trained on.*test='clinics.test\.csv'"):
-            train(2, checkpoint=checkpoint, **options())
-    federated.evaluate(begun, "clinics", quiet=True)
+        whole = train(2, checkpoint="whole", **options())
+    continued = train(2, **options())
+    assert continued.folder == begun.folder
+    np.testing.assert_array_equal(*(run.predict_proba("clinics/north.csv") for run in (continued, whole)))
+    with pytest.raises(ValueError, match=r"would be trained on.*test='clinics.test\.csv'"):
+        train(2, checkpoint="new", **options())
+    federated.evaluate(whole, "clinics", quiet=True)
     federated.statistics("clinics", quiet=True)

@@ -37,7 +37,7 @@ from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import key_of
 from roleml.library.data.common.workers import Job
 from roleml.library.data.data import Data, read_configured
-from roleml.library.data.divided_data import preprocessing_error
+from roleml.library.data.divided_data import training_error
 from roleml.library.data.in_python.item_sources import ItemSource
 from roleml.library.data.in_python.streams import UnreadStreamsError
 from roleml.library.data.splits.divisions import error_of_division
@@ -135,12 +135,12 @@ def decisions_of_held_out_files(reading: Mapping[str, Any], checksum: str | None
 
 
 def decisions_of_refused_training(reading: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the `parts` that let a run continue despite a `preprocessing_error`, or `{}`."""
+    """Return the `parts` that let a run continue despite a `training_error`, or `{}`."""
     try:
         data = read_configured(reading)
     except ValueError:  # the caller reads the data again, and reports it
         return {}
-    return {"parts": data.parts.to_dict()} if preprocessing_error(data) else {}
+    return {"parts": data.parts.to_dict()} if training_error(data) else {}
 
 
 def decisions_of_loading(reading: Mapping[str, Any], stored: Mapping[str, Any] | None) -> dict[str, Any]:

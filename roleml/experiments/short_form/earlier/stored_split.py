@@ -87,11 +87,11 @@ def _decisions_of_grown_streams(stored: StoredDecisions, reading: Mapping[str, A
 def _differing_decisions(stored: Mapping[str, Any], data: Data) -> Mapping[str, Any]:
     """Return the decisions that make `data` the data of a run with the same samples, or `{}` if they are."""
     from roleml.library.data.common.decisions import LOADS_AS_RELEASED, STREAM_LENGTHS  # needs NumPy
-    from roleml.library.data.divided_data import preprocessing_error
+    from roleml.library.data.divided_data import training_error
 
     found = data.decisions
     is_same = all(json.dumps(found[key]) == json.dumps(stored[key]) for key in ("schema", "parts"))
-    is_same = is_same and not preprocessing_error(data)  # only stored parts let such data train
+    is_same = is_same and not training_error(data)  # only stored parts let such data train
     needed = {} if is_same else {key: value for key, value in stored.items() if key != STREAM_LENGTHS}
     if LOADS_AS_RELEASED in found.keys() - stored.keys() and not data.options.loader_workers:
         # the loader has got workers since the run began, and they would draw other random numbers
