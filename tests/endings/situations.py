@@ -112,7 +112,7 @@ class StopsItsActor(SendsTasks):
     def work(self):
         super().work()
         self.base.stop()
-        time.sleep(0.3)
+        time.sleep(COUNT * 0.3 + 0.5)  # longer than the tasks take
         mark("returned")
 
 

@@ -130,6 +130,14 @@ def test_a_run_method_may_stop_its_actor_while_its_tasks_run_elsewhere(run):
     assert (ended.code, ended.marks("returned"), ended.marks("done")) == (0, 1, COUNT), ended.output
 
 
+@pytest.mark.parametrize("flags", [(), ("--processes",)], ids=str)
+def test_a_run_method_that_stops_its_actor_beside_commands_is_awaited(tmp_path, double_url, flags):
+    stage = Stage(Application("StopsItsActor"), tmp_path, None, flags)
+    config = stage.run_configuration(commands=["call board2/sink keep x=0"])
+    ended = stage.roleml("simulate", config, "--broker", double_url)
+    assert (ended.code, ended.marks("returned"), ended.marks("done")) == (0, 1, COUNT), ended.output
+
+
 @pytest.mark.parametrize("way", [ways.run])
 def test_a_run_method_may_stop_the_only_actor(run):
     ended = run("StopsItsActor")
