@@ -32,6 +32,7 @@ from roleml.library.data.tables.group_columns import (
     groups_in,
     is_constant_per_identifier,
     is_group_name,
+    looks_like_quantity,
 )
 from roleml.library.data.tables.table_source import table_behind
 
@@ -216,6 +217,8 @@ class _LeakSearch:
             is_named = is_group_name(name)
             if self._kinds[name] == "date" or (known % 1).any():
                 continue
+            if is_named and self._kinds[name] == "number":
+                is_named = not looks_like_quantity(name, values, y)
             count = len(np.unique(known))
             is_client = key_of(name) in clients
             min_count = MIN_DISTINCT_IF_NAMED if is_named or is_client else MIN_DISTINCT

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pandas as pd
 import pytest
+import yaml
 
 from roleml.library import floors
 from roleml.library.data.common.options import PARTS
@@ -35,7 +37,7 @@ def are_apart(data: Data, identifiers: Any) -> bool:
     return all(in_splits) and sum(map(len, in_splits)) == len(set().union(*in_splits))
 
 
-@pytest.mark.parametrize("name", ["patient_id", "SubjectID", "customer"])
+@pytest.mark.parametrize("name", ["patient_id", "SubjectID", "customer", "PatNr", "engine"])
 @pytest.mark.parametrize("form", ["{}", "P-{}"])
 @pytest.mark.parametrize("is_ignored", [False, True])
 def test_a_repeated_identifier_is_the_group(name: str, form: str, is_ignored: bool) -> None:
@@ -160,3 +162,91 @@ def test_the_time_of_a_log_is_no_input(name: str, times: Any, task: Any) -> None
     data = read(log, **task)
     assert inputs_of(data) == ["a", "cycle", "b"]
     assert any(text.startswith(f"ignored as row numbers or times: {name}.") for _, text in data.describe())
+
+
+NOISE = MIXED.a.to_numpy()[ORDER]
+
+
+@pytest.mark.parametrize(("name", "values"), [("user", PATIENTS), ("engine", 800 + 50 * PATIENTS)])
+@pytest.mark.parametrize(
+    "label",
+    [PATIENTS + 9 * NOISE, (PATIENTS - 25) ** 2 + 50 * NOISE, np.where(PATIENTS + 9 * NOISE > 25, "y", "n")],
+    ids=["line", "curve", "class"],
+)
+def test_a_quantity_under_the_name_of_an_identifier_is_an_input(name: str, values: Any, label: Any) -> None:
+    data = read(MIXED.assign(**{name: values}, label=label))
+    assert (inputs_of(data), data.leaks, data.guess_notes) == (["a", name], [], [])
+
+
+@pytest.mark.parametrize(("name", "numbers"), [("subject", PATIENTS), ("user", np.sort(PATIENTS))])
+def test_identifiers_that_were_given_out_class_by_class_are_the_group(name: str, numbers: Any) -> None:
+    assert are_apart(read(MIXED.assign(**{name: numbers}, label=numbers < 25)), numbers)
+
+
+def test_a_column_that_may_be_an_identifier_or_a_quantity_needs_an_option() -> None:
+    rows = MIXED.assign(user=PATIENTS, label=PATIENTS < 25)
+    with pytest.raises(ValueError, match=r"'group: user'.*'types: \{user: number\}'"):
+        read(rows)
+    assert are_apart(read(rows, group="user"), PATIENTS)
+    assert inputs_of(read(rows, types={"user": "number"})) == ["a", "user"]
+
+
+@pytest.mark.parametrize("name", ["product_category_id", "DeviceTypeID", "id_class"])
+def test_a_category_is_no_group(name: str) -> None:
+    data = read(MIXED.assign(**{name: [f"k{each}" for each in PATIENTS]}))
+    assert (inputs_of(data), data.leaks) == (["a", name], [])
+
+
+@pytest.mark.parametrize(
+    ("name", "values"),
+    [
+        ("Store ID", PATIENTS),
+        ("patient", [f"P{each}" for each in PATIENTS]),
+        ("Lfd", range(400)),
+        ("time", SERIAL_DAYS),
+    ],
+)
+def test_the_remedy_in_a_note_adds_an_input_and_keeps_the_others(name: str, values: Any) -> None:
+    rows = SORTED.assign(**{name: values})
+    (note,) = read(rows).guess_notes
+    (remedy,) = re.findall(r"write '(.*)'", note)
+    assert inputs_of(read(rows, **yaml.safe_load(remedy))) == ["a", name]
+
+
+def test_an_ignored_identifier_is_the_group_although_it_has_a_type() -> None:
+    data = read(MIXED.assign(patient=PATIENTS), ignore=["patient"], types={"patient": "category"})
+    assert are_apart(data, PATIENTS)
+
+
+@pytest.mark.parametrize("noise", [2, 10, 60])
+def test_consecutive_numbers_that_a_noisy_target_follows_are_an_input(noise: int) -> None:
+    response = np.arange(400) + noise * NOISE
+    for label in (response, (response / 5).round(), response + 8 * NOISE > 200):
+        assert inputs_of(read(MIXED.assign(dose=range(400), label=label))) == ["a", "dose"]
+
+
+BLOCKS = MIXED.assign(label=np.repeat(["run", "idle"] * 10, 20))
+
+
+@pytest.mark.parametrize(
+    ("name", "values"),
+    [
+        ("time", SERIAL_DAYS),
+        ("Zeit", SERIAL_DAYS.round(5)),
+        ("timestamp", 1_700_000_000 + 60 * np.arange(400)),
+        ("time", np.arange(400) / 10),
+        ("Lfd", np.arange(400)),
+    ],
+)
+def test_times_and_row_numbers_only_order_classes_in_blocks(name: str, values: Any) -> None:
+    rows = BLOCKS.assign(**{name: values})
+    ordered = read(rows, time_column=name)
+    assert inputs_of(read(rows)) == inputs_of(ordered) == ["a"]
+    assert sorted(ordered.indices("test")) == list(range(320, 400))
+
+
+@pytest.mark.parametrize(
+    ("name", "values"), [("time", np.arange(400) / 10), ("salary", np.sort(50_000 + 4000 * NOISE))]
+)
+def test_a_quantity_by_which_a_table_is_sorted_is_an_input(name: str, values: Any) -> None:
+    assert inputs_of(read(MIXED.assign(**{name: values}, label=values + 5 * NOISE))) == ["a", name]

@@ -14,7 +14,7 @@ GUESSES = "guesses"
 GROUP = "group"
 #: The last windows are held out if neighbours overlap.
 LATER_WINDOWS = "later-windows"
-#: A column that numbers the rows is not an input.
+#: A column that numbers the rows, or dates them in numbers, is not an input.
 ROW_NUMBERS = "row-numbers"
 #: A column of numbers that has the time of a log is not an input.
 LOG_TIME = "log-time"

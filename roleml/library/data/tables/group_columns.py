@@ -22,6 +22,12 @@ _ENTITY = re.compile(
     r"case|firm|company)( ?(id|no|nr|num|number|code|key|name))?"
 )
 _EQUIPMENT = re.compile(r"(unit|engine|turbine|vehicle|asset)( ?(id|no|nr|num|number|code|key|name))?")
+_SHORT_FOR_PERSON = re.compile(r"(pat|pt|subj|cust) ?(id|no|nr|num|number)")
+_CATEGORY = re.compile(r"(.* )?((sub)?category|type|class|kind)( id)?")
+#: Such a word alone may head a measurement: `user` the load of a processor, or `engine` its size.
+_MAY_BE_QUANTITY = re.compile(
+    r"user|client|driver|account|household|device|machine|session|case|unit|engine|turbine|vehicle|asset"
+)
 _COUNTER = re.compile(
     r"(row|line|record|entry|sample|obs|observation|seq|sequence|serial|s|sr|sl)? ?(no|nr|num|number|idx)?"
 )
@@ -34,6 +40,8 @@ MIN_DISTINCT = 20
 MAX_DIFFERENCE_RATIO = 0.05
 #: the differences that chance must predict before their absence counts as evidence
 MIN_EXPECTED_DIFFERENCES = 15
+#: the standard errors from which a correlation is no chance. One in a thousand is.
+_MIN_STANDARD_ERRORS = 3.3
 #: Files may have one identifier as 7, 007 and 7.0.
 _INTEGER_ID = re.compile(r"^0*(\d+)(?:[.,]0)?$")
 
@@ -44,13 +52,38 @@ def is_identifier_name(name: str) -> bool:
 
 
 def is_group_name(name: str) -> bool:
-    """Tell whether a column is named like an identifier, or like equipment, which no site withholds."""
-    return is_identifier_name(name) or bool(_EQUIPMENT.fullmatch(_as_words(name)))
+    """Tell whether a column is named like a group of rows, as `patient_id` is, and `product_type_id` is not.
+
+    That includes equipment and abbreviations, which no site withholds for their names.
+    """
+    words = _as_words(name)
+    is_named = any(each.fullmatch(words) for each in (_ENTITY, _EQUIPMENT, _SHORT_FOR_PERSON))
+    return is_named and not _CATEGORY.fullmatch(words)
+
+
+def looks_like_quantity(name: str, values: Array, target: Array) -> bool:
+    """Tell whether the numbers under a name such as `engine` seem to measure something.
+
+    They do if the mean of the `target` rises or falls with them, or is alike for neighbouring numbers.
+    """
+    if not _MAY_BE_QUANTITY.fullmatch(_as_words(name)):
+        return False
+    is_known = ~np.isnan(values) & ~np.isnan(target)
+    _, places, counts = np.unique(values[is_known], return_inverse=True, return_counts=True)
+    ranks = np.searchsorted(np.sort(target[is_known]), target[is_known])
+    means = np.bincount(places, ranks) / counts
+    if len(means) < MIN_DISTINCT or not np.ptp(means):
+        return False
+    means = (means - means.mean()) / means.std()
+    trend = abs(np.corrcoef(means, np.arange(len(means)))[0, 1])
+    likeness = np.mean(means[1:] * means[:-1])
+    return bool(max(trend, likeness) * np.sqrt(len(means)) > _MIN_STANDARD_ERRORS)
 
 
 def is_person_name(name: str) -> bool:
     """Tell whether the name of an identifier says that it stands for persons, as `patient_id` does."""
-    return bool(re.search(rf"\b({_PERSONS}|pid|mrn)", _as_words(name)))
+    words = _as_words(name)
+    return bool(re.search(rf"\b({_PERSONS}|pid|mrn)", words) or _SHORT_FOR_PERSON.fullmatch(words))
 
 
 def is_counter_name(name: str) -> bool:

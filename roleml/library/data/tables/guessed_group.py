@@ -12,7 +12,14 @@ from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.common.reader_tools import Array, Piece
 from roleml.library.data.common.strings import key_of, without
 from roleml.library.data.splits.holdout import NO_GROUP
-from roleml.library.data.tables.group_columns import MIN_DISTINCT, groups_in, is_group_name, is_person_name
+from roleml.library.data.tables.group_columns import (
+    MIN_DISTINCT,
+    groups_in,
+    is_constant_per_identifier,
+    is_group_name,
+    is_person_name,
+    looks_like_quantity,
+)
 from roleml.library.data.tables.logs import open_grids
 from roleml.library.data.tables.named_columns import Header
 from roleml.library.data.tables.table import Table
@@ -26,12 +33,16 @@ def guess_group(
     """Set the groups of `source` from an identifier that repeats, unless it is among the `used` columns.
 
     Of several such columns, one that names persons wins, and then the one with the most values.
+
+    Raises:
+        ValueError: a column may be an identifier as well as a quantity.
     """
     names = without(filter(is_group_name, source.table.columns), used)
     candidates = {name: _identifiers_in(source.table, name) for name in names}
     for name in _columns_only_for_groups(source.table):
         candidates[name] = _read_as_group(name, pieces, options)
     fitting = {name: keys for name, keys in candidates.items() if keys is not None and _fits(source, keys)}
+    fitting = {name: keys for name, keys in fitting.items() if not _is_quantity(source, name)}
     if not fitting:
         return
     name = max(fitting, key=lambda each: (is_person_name(each), len(np.unique(fitting[each]))))
@@ -39,11 +50,41 @@ def guess_group(
     if draws_rows(vars(options)):  # else a study only chooses the inputs of a training
         keys = fitting[name]
         source.groups = np.where(keys == NO_GROUP, -1 - np.arange(len(keys)), keys)
+    column = source.table.columns.get(name)
+    kind = "number" if column and column.kind == "number" else "category"
     note = (
         f"{name!r} is the 'group', so rows with the same value stay in one split. To make it an input "
-        "instead, list it in 'columns'"
+        f"instead, write 'types: {{{name}: {kind}}}'"
     )
     source.notes.insert(0, Guessed(note))
+
+
+def _is_quantity(source: TableSource, name: str) -> bool:
+    """Return True if a column that is named like an identifier has measurements that the target follows.
+
+    It also follows identifiers that were given out class by class. Each of those has one target, and its rows
+    lie together. Raise ValueError if a column has only one of these two signs.
+    """
+    table = source.table
+    if name not in table.columns or table.columns[name].kind != "number":
+        return False
+    values = table.values(name)
+    targets = (
+        table.rows[:, table.columns[each].at] for each in source.target if table.columns[each].kind != "text"
+    )
+    target = next((each for each in targets if looks_like_quantity(name, values, each)), None)
+    if target is None:
+        return False
+    known = values[~np.isnan(values)]
+    lie_together = np.count_nonzero(np.diff(known)) < len(np.unique(known))
+    order = np.argsort(values)
+    has_one_target = is_constant_per_identifier(target[order], np.diff(values[order]) == 0, False)
+    if lie_together != has_one_target:
+        raise ValueError(
+            f"the column {name!r} may be an identifier or a quantity; write 'group: {name}' to test on "
+            f"unseen ones, or 'types: {{{name}: number}}' to make it an input"
+        )
+    return not has_one_target
 
 
 def _identifiers_in(table: Table, name: str) -> Array | None:

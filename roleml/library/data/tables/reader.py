@@ -14,7 +14,7 @@ from roleml.library.data.common.guesses import GROUP, Guessed
 from roleml.library.data.common.options import PARTS, ReadOptions, listed
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Piece
 from roleml.library.data.common.source import Source
-from roleml.library.data.common.strings import some, without
+from roleml.library.data.common.strings import key_of, some, without
 from roleml.library.data.tables.column_guesses import (
     guess_inputs,
     guess_target,
@@ -100,12 +100,19 @@ def _read_in_stages(pieces: Sequence[Piece], options: ReadOptions, guesses: Coll
     named = _guess_files_or_text(table, candidates, named, options)
     _choose_target(source, candidates, named, kinds, options)
     if GROUP in guesses:
-        guess_group(source, [*named.inputs, *named.by, *named.files, *source.target], pieces, options)
+        used = [*named.inputs, *named.by, *named.files, *source.target, *_typed(candidates, options)]
+        guess_group(source, used, pieces, options)
     if named.files:
         return _images_from_column(source, named.files[0], pieces, options)
     _choose_inputs(source, without(candidates, source.structure), named, pieces, options, guesses)
     _choose_texts(source, named, needed, options)
     return source
+
+
+def _typed(names: list[str], options: ReadOptions) -> list[str]:
+    """Return the `names` that are in the option `types`. They are never guessed to be a group or an order."""
+    keys = set(map(key_of, options.types or ()))
+    return [name for name in names if key_of(name) in keys]
 
 
 def _arrange_rows(
@@ -221,14 +228,15 @@ def _leave_out_row_order(
     source: TableSource, named: NamedColumns, options: ReadOptions, guesses: Collection[str]
 ) -> None:
     """Remove row numbers and a log's time from the guessed inputs, unless the model would have no other."""
-    names = ordering_columns(source.table, without(source.inputs, named.time), source.target, guesses)
+    untyped = without(source.inputs, _typed(source.inputs, options))
+    names = ordering_columns(source.table, untyped, source.target, guesses)
     others = without(source.inputs, names)
     if names and (others or options.horizon):
         source.inputs = others
-        note = (
-            f"ignored as row numbers or times: {some(names)}. To order the rows by one, name it as "
-            "'time_column'. To make it an input, list it in 'columns'"
-        )
+        note = f"ignored as row numbers or times: {some(names)}. "
+        if not named.time:
+            note += "To order the rows by one, name it as 'time_column'. "
+        note += f"To make one an input, write 'types: {{{names[0]}: number}}'"
         source.notes.insert(0, Guessed(note))
 
 
