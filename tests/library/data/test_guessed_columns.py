@@ -75,6 +75,16 @@ def test_a_row_without_an_identifier_is_its_own_group() -> None:
     assert data.size("all") == 400
     assert are_apart(data, np.where(ORDER < 200, 1000 + ORDER, PATIENTS))
     assert 20 < np.count_nonzero(ORDER[data.indices("test")] < 200) < 60
+    assert "rows with no 'patient_id' are split at random (200 in total)" in data.source.warnings
+
+
+def test_rows_without_an_identifier_are_dropped_if_they_may_reveal_the_target_of_a_tested_one() -> None:
+    data = read(MIXED.assign(patient_id=np.where(ORDER < 160, np.nan, PATIENTS), label=PATIENTS % 2))
+    assert data.size("all") == 240
+    assert are_apart(data, PATIENTS)
+    assert any(
+        re.match(r"rows with no 'patient_id' were dropped.*\(160 ", each) for each in data.source.warnings
+    )
 
 
 def test_patients_win_over_their_sessions() -> None:

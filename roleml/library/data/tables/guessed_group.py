@@ -9,7 +9,7 @@ import numpy as np
 
 from roleml.library.data.common.guesses import Guessed, draws_rows
 from roleml.library.data.common.options import ReadOptions
-from roleml.library.data.common.reader_tools import Array, Piece
+from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Piece
 from roleml.library.data.common.strings import key_of, without
 from roleml.library.data.splits.holdout import NO_GROUP
 from roleml.library.data.tables.group_columns import (
@@ -48,8 +48,7 @@ def guess_group(
     name = max(fitting, key=lambda each: (is_person_name(each), len(np.unique(fitting[each]))))
     source.structure.append(name)
     if draws_rows(vars(options)):  # else a study only chooses the inputs of a training
-        keys = fitting[name]
-        source.groups = np.where(keys == NO_GROUP, -1 - np.arange(len(keys)), keys)
+        _set_groups(source, name, fitting[name])
     column = source.table.columns.get(name)
     kind = "number" if column and column.kind == "number" else "category"
     note = (
@@ -57,6 +56,35 @@ def guess_group(
         f"instead, write 'types: {{{name}: {kind}}}'"
     )
     source.notes.insert(0, Guessed(note))
+
+
+def _set_groups(source: TableSource, name: str, keys: Array) -> None:
+    """Group the rows by the `keys` of the column `name`. A row without one is its own group.
+
+    If each identifier has one target, such rows are dropped, since they may reveal that of a tested one.
+    """
+    source.groups = np.where(keys == NO_GROUP, -1 - np.arange(len(keys)), keys)
+    lacking = (keys == NO_GROUP) & (source.parts == 0)
+    if not lacking.any():
+        return
+    is_known = keys != NO_GROUP
+    if any(_is_constant_per_key(target[is_known], keys[is_known]) for target in _targets(source)):
+        source.parts[lacking] = LEFT_OUT
+        fate = "were dropped, since they may belong to a tested group"
+    else:
+        fate = "are split at random"
+    source.warnings.append(f"rows with no {name!r} {fate} ({lacking.sum():,} in total)")
+
+
+def _targets(source: TableSource) -> list[Array]:
+    """Return each column of the target as numbers, except for texts."""
+    columns = (source.table.columns[name] for name in source.target)
+    return [source.table.rows[:, column.at] for column in columns if column.kind != "text"]
+
+
+def _is_constant_per_key(target: Array, keys: Array) -> bool:
+    order = np.argsort(keys)
+    return is_constant_per_identifier(target[order], np.diff(keys[order]) == 0, reject_trends=False)
 
 
 def _is_quantity(source: TableSource, name: str) -> bool:
@@ -69,16 +97,12 @@ def _is_quantity(source: TableSource, name: str) -> bool:
     if name not in table.columns or table.columns[name].kind != "number":
         return False
     values = table.values(name)
-    targets = (
-        table.rows[:, table.columns[each].at] for each in source.target if table.columns[each].kind != "text"
-    )
-    target = next((each for each in targets if looks_like_quantity(name, values, each)), None)
+    target = next((each for each in _targets(source) if looks_like_quantity(name, values, each)), None)
     if target is None:
         return False
     known = values[~np.isnan(values)]
     lie_together = np.count_nonzero(np.diff(known)) < len(np.unique(known))
-    order = np.argsort(values)
-    has_one_target = is_constant_per_identifier(target[order], np.diff(values[order]) == 0, False)
+    has_one_target = _is_constant_per_key(target, values)
     if lie_together != has_one_target:
         raise ValueError(
             f"the column {name!r} may be an identifier or a quantity; write 'group: {name}' to test on "
