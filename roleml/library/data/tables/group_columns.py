@@ -40,7 +40,7 @@ MIN_DISTINCT = 20
 MAX_DIFFERENCE_RATIO = 0.05
 #: the differences that chance must predict before their absence counts as evidence
 MIN_EXPECTED_DIFFERENCES = 15
-#: the standard errors from which a correlation is no chance. One in a thousand is.
+#: A correlation counts from this many standard errors. Chance reaches that about once in a thousand times.
 _MIN_STANDARD_ERRORS = 3.3
 #: Files may have one identifier as 7, 007 and 7.0.
 _INTEGER_ID = re.compile(r"^0*(\d+)(?:[.,]0)?$")

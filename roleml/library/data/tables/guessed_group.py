@@ -61,7 +61,7 @@ def guess_group(
 def _set_groups(source: TableSource, name: str, keys: Array) -> None:
     """Group the rows by the `keys` of the column `name`. A row without one is its own group.
 
-    If each identifier has one target, such rows are dropped, since they may reveal that of a tested one.
+    If each identifier has one target, such rows are dropped, since they may reveal a tested target.
     """
     source.groups = np.where(keys == NO_GROUP, -1 - np.arange(len(keys)), keys)
     lacking = (keys == NO_GROUP) & (source.parts == 0)
