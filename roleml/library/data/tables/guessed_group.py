@@ -9,10 +9,17 @@ import numpy as np
 
 from roleml.library.data.common.guesses import Guessed, draws_rows
 from roleml.library.data.common.options import ReadOptions
-from roleml.library.data.common.reader_tools import Array, Piece
+from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Piece
 from roleml.library.data.common.strings import key_of, without
 from roleml.library.data.splits.holdout import NO_GROUP
-from roleml.library.data.tables.group_columns import MIN_DISTINCT, groups_in, is_group_name, is_person_name
+from roleml.library.data.tables.group_columns import (
+    MIN_DISTINCT,
+    groups_in,
+    is_constant_per_identifier,
+    is_group_name,
+    is_person_name,
+    looks_like_quantity,
+)
 from roleml.library.data.tables.logs import open_grids
 from roleml.library.data.tables.named_columns import Header
 from roleml.library.data.tables.table import Table
@@ -26,24 +33,82 @@ def guess_group(
     """Set the groups of `source` from an identifier that repeats, unless it is among the `used` columns.
 
     Of several such columns, one that names persons wins, and then the one with the most values.
+
+    Raises:
+        ValueError: a column may be an identifier as well as a quantity.
     """
     names = without(filter(is_group_name, source.table.columns), used)
     candidates = {name: _identifiers_in(source.table, name) for name in names}
     for name in _columns_only_for_groups(source.table):
         candidates[name] = _read_as_group(name, pieces, options)
     fitting = {name: keys for name, keys in candidates.items() if keys is not None and _fits(source, keys)}
+    fitting = {name: keys for name, keys in fitting.items() if not _is_quantity(source, name)}
     if not fitting:
         return
     name = max(fitting, key=lambda each: (is_person_name(each), len(np.unique(fitting[each]))))
     source.structure.append(name)
     if draws_rows(vars(options)):  # else a study only chooses the inputs of a training
-        keys = fitting[name]
-        source.groups = np.where(keys == NO_GROUP, -1 - np.arange(len(keys)), keys)
+        _set_groups(source, name, fitting[name])
+    column = source.table.columns.get(name)
+    kind = "number" if column and column.kind == "number" else "category"
     note = (
         f"{name!r} is the 'group', so rows with the same value stay in one split. To make it an input "
-        "instead, list it in 'columns'"
+        f"instead, write 'types: {{{name}: {kind}}}'"
     )
     source.notes.insert(0, Guessed(note))
+
+
+def _set_groups(source: TableSource, name: str, keys: Array) -> None:
+    """Group the rows by the `keys` of the column `name`. A row without one is its own group.
+
+    If each identifier has one target, such rows are dropped, since they may reveal a tested target.
+    """
+    source.groups = np.where(keys == NO_GROUP, -1 - np.arange(len(keys)), keys)
+    lacking = (keys == NO_GROUP) & (source.parts == 0)
+    if not lacking.any():
+        return
+    is_known = keys != NO_GROUP
+    if any(_is_constant_per_key(target[is_known], keys[is_known]) for target in _targets(source)):
+        source.parts[lacking] = LEFT_OUT
+        fate = "were dropped, since they may belong to a tested group"
+    else:
+        fate = "are split at random"
+    source.warnings.append(f"rows with no {name!r} {fate} ({lacking.sum():,} in total)")
+
+
+def _targets(source: TableSource) -> list[Array]:
+    """Return each column of the target as numbers, except for texts."""
+    columns = (source.table.columns[name] for name in source.target)
+    return [source.table.rows[:, column.at] for column in columns if column.kind != "text"]
+
+
+def _is_constant_per_key(target: Array, keys: Array) -> bool:
+    order = np.argsort(keys)
+    return is_constant_per_identifier(target[order], np.diff(keys[order]) == 0, reject_trends=False)
+
+
+def _is_quantity(source: TableSource, name: str) -> bool:
+    """Return True if a column that is named like an identifier has measurements that the target follows.
+
+    It also follows identifiers that were given out class by class. Each of those has one target, and its rows
+    lie together. Raise ValueError if a column has only one of these two signs.
+    """
+    table = source.table
+    if name not in table.columns or table.columns[name].kind != "number":
+        return False
+    values = table.values(name)
+    target = next((each for each in _targets(source) if looks_like_quantity(name, values, each)), None)
+    if target is None:
+        return False
+    known = values[~np.isnan(values)]
+    lie_together = np.count_nonzero(np.diff(known)) < len(np.unique(known))
+    has_one_target = _is_constant_per_key(target, values)
+    if lie_together != has_one_target:
+        raise ValueError(
+            f"the column {name!r} may be an identifier or a quantity; write 'group: {name}' to test on "
+            f"unseen ones, or 'types: {{{name}: number}}' to make it an input"
+        )
+    return not has_one_target
 
 
 def _identifiers_in(table: Table, name: str) -> Array | None:
