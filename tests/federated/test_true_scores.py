@@ -121,7 +121,7 @@ def test_a_resumed_run_keeps_its_splits_and_inputs(name: str, form: str, monkeyp
 @pytest.mark.parametrize("options", [{}, {"classes": ["a", "b"]}])
 def test_start_from_keeps_the_inputs_of_its_model(name: str, options: Any, monkeypatch: Any) -> None:
     with without_guesses(monkeypatch):
-        first = train("mlp", SOURCES[name], output="first")
+        first = train("mlp", SOURCES[name], output="first", **options)
     second = train("mlp", SOURCES[name], start_from="first", **options)
     assert second.data.schema.inputs == first.data.schema.inputs
     assert second.data.indices("test").tolist() == first.data.indices("test").tolist()
