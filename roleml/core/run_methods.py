@@ -101,7 +101,7 @@ class RunTable:
             self.record_end(actor, role, error)
 
     def abandon(self, actor: str) -> None:
-        """Await no `run()` of an actor that is gone for good, although that is no failure."""
+        """Await no `run()` of an actor that is gone for good, without failing the run."""
         abandoned = {(actor, role) for role in self._awaited_roles_of(actor)}
         with self._lock:
             self._abandoned |= abandoned
