@@ -91,6 +91,11 @@ ACCEPTED: list[Accepted] = [
         ["model.json*", "result*", "rounds*"],
         _REPEATED_PATIENTS,
     ),
+    Accepted(
+        ["algorithm/trimmed-mean"],
+        ["roles", "roles/server/coordinator/options/at_least"],
+        "tests/library/mergers/test_robust.py::test_a_trimmed_mean_that_would_trim_nothing_raises",
+    ),
     Accepted(["predictions/trees"], ["loaded*", "returned*"], _REPEATED_PATIENTS),
     Accepted(["data/table"], ["rounds*"], _REPEATED_PATIENTS),
     Accepted(
