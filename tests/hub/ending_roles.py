@@ -68,6 +68,11 @@ class Holder(Source):
         self.hold()
 
 
+class Sleeper(Source):
+    def act(self):
+        time.sleep(2)  # the work of the run's beginning ends meanwhile
+
+
 class Emitter(Source):
     def act(self):
         for x in range(20):

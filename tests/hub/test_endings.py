@@ -132,7 +132,7 @@ def test_a_run_without_work_ends_after_two_looks(site, monkeypatch):
             return take(actor, *arguments)
 
         monkeypatch.setattr(journal.RunActor, step, counted)
-    assert not site.end(site.submission("Source", "Keeper")).error
+    assert not site.end(site.submission("Sleeper", "Keeper")).error
     assert steps == ["look", "look", "close"]
 
 
