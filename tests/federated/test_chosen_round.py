@@ -39,6 +39,8 @@ CLIENTS = [
 ]
 UNTESTED = [{"train": each["train"], "validation": each["validation"]} for each in CLIENTS]
 FEDPER = {"type": "fedbn", "options": {"local": ["head"]}}
+TRIMMED_MEAN = {"type": "trimmed-mean", "options": {"beta": 0.2}}  # the default needs ten clients
+ROBUST = [TRIMMED_MEAN if name == "trimmed-mean" else name for name in methods.ROBUST]
 
 
 class OwnHead(Algorithm):
@@ -93,7 +95,7 @@ def assert_last_round_is_not_the_best(run):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "algorithm",
-    [*ALGORITHMS, *methods.OPTIMIZERS, *methods.ROBUST, FEDPER, OwnHead, Declared, Undeclared],
+    [*ALGORITHMS, *methods.OPTIMIZERS, *ROBUST, FEDPER, OwnHead, Declared, Undeclared],
     ids=str,
 )
 def test_the_weights_are_those_of_a_run_that_stops_at_the_named_round(algorithm):

@@ -38,7 +38,7 @@ NEED_OTHERS = {"series", "anomalies"}
 UNKNOWN = "nowhere"
 
 ROW = np.arange(60)
-TABLE = {"row": ROW, "a": ROW % 10, "b": ROW * 7 % 12, "target": np.sin(ROW)}
+TABLE = {"dose": ROW, "a": ROW % 10, "b": ROW * 7 % 12, "target": np.sin(ROW)}
 
 
 def options_with_names() -> list[str]:
@@ -77,7 +77,7 @@ def inputs_are(names: list[str], **options: Any) -> bool:
 
 def split_values(option: str, name: str) -> tuple[set[int], set[int]]:
     """Return the values of a column in the rows that are trained on, and in the others."""
-    rows = trained_on(test=0.3, columns=["row"], **{option: name})[-1][0][:, 0].astype(int)
+    rows = trained_on(test=0.3, columns=["dose"], **{option: name})[-1][0][:, 0].astype(int)
     return set(TABLE[name][rows]), set(np.delete(TABLE[name], rows))
 
 
@@ -86,21 +86,21 @@ def check_target(name: str) -> bool:
 
 
 def check_columns(name: str) -> bool:
-    return inputs_are(["row", name], columns=["row", name])
+    return inputs_are(["dose", name], columns=["dose", name])
 
 
 def check_ignore(name: str) -> bool:
-    return inputs_are([each for each in ("row", "a", "b") if each != name], ignore=[name])
+    return inputs_are([each for each in ("dose", "a", "b") if each != name], ignore=[name])
 
 
 def check_rename(name: str) -> bool:
     x = trained_on(rename={name: {0: 99}})[-1][0]
-    return list(x[0] == 99) == [each == name for each in ("row", "a", "b")]
+    return list(x[0] == 99) == [each == name for each in ("dose", "a", "b")]
 
 
 def check_valid(name: str) -> bool:
     x = trained_on(valid={name: [0, 8]})[-1][0]
-    return list(x.max(axis=0) == 8) == [each == name for each in ("row", "a", "b")]
+    return list(x.max(axis=0) == 8) == [each == name for each in ("dose", "a", "b")]
 
 
 def check_types(name: str) -> bool:
@@ -108,7 +108,7 @@ def check_types(name: str) -> bool:
 
 
 def check_schema(name: str) -> bool:
-    schema = read(TABLE, columns=["row"]).schema.to_dict()
+    schema = read(TABLE, columns=["dose"]).schema.to_dict()
     schema["inputs"][0]["name"] = name
     return inputs_are([name], schema=schema)
 
@@ -129,7 +129,7 @@ def check_time_column(name: str) -> bool:
 
 
 def check_series(name: str) -> bool:
-    rows = trained_on(window=2, columns=["row"], series=name)[-1][0][:, :, 0].astype(int)
+    rows = trained_on(window=2, columns=["dose"], series=name)[-1][0][:, :, 0].astype(int)
     return len(rows) > 0 and np.array_equal(TABLE[name][rows[:, 0]], TABLE[name][rows[:, 1]])
 
 
@@ -235,7 +235,7 @@ def test_the_declarations_lead_to_every_case() -> None:
 
 
 def test_the_fields_of_a_dataset_are_chosen_by_their_names() -> None:
-    fields = [TABLE[name].astype(np.float32)[:, None] for name in ("row", "a", "b")]
+    fields = [TABLE[name].astype(np.float32)[:, None] for name in ("dose", "a", "b")]
     for column, target in ((0, 1), (2, 0)):
         x, y = trained_on(torch.utils.data.StackDataset(*fields), columns=[column], target=target)[-1]
         np.testing.assert_array_equal(np.c_[x, y], np.c_[fields[column], fields[target]])
