@@ -104,6 +104,10 @@ class Directs(Conductor):
         self.call(rml.RoleInstanceID("c", "client"), "download")
         return self.call_task(rml.RoleInstanceID("s", "server"), "watch").result()
 
+class Brief(rml.Role, rml.Runnable):
+    def run(self):
+        pass
+
 class Patient(rml.Role, rml.Runnable):
     def __init__(self):
         super().__init__()
@@ -202,11 +206,6 @@ def test_a_crashed_actor_with_its_own_roles_returns(folder: Path, capsys: pytest
 def test_a_run_fails_if_its_only_actor_never_returns(folder: Path) -> None:
     with pytest.raises(RunEndedError, match=r"no run\(\) has returned: the actor of c/patient is gone"):
         run(experiment(folder, ALONE))
-
-
-class Brief(rml.Role, rml.Runnable):
-    def run(self):
-        pass
 
 
 def test_the_run_does_not_wait_for_an_actor_that_never_returns(folder: Path) -> None:
