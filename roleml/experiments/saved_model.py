@@ -25,7 +25,7 @@ from roleml.shared.importing import importing_from
 from roleml.shared.replacing import replace_text
 
 if TYPE_CHECKING:
-    from roleml.library.data.splits.known_rows import KnownRows
+    from roleml.library.data.known_rows import KnownRows
 
 logger = logging.getLogger("roleml.simulation")
 

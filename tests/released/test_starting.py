@@ -50,7 +50,9 @@ def test_a_seed_gives_the_run_that_it_gave_with_restarts_of_sources_and_subscrib
         for name in "abcd"
     ]
     devices = {"a": {"latency_ms": [1, 100], "up_mbps": 0.1}, "b": {"running": [[0, 3.5], [6, 99]]}}
-    config = {"profiles": profiles, "experiment": {"clock": "virtual", "devices": devices}}
+    # With `start_within_s`, no run() waits for the other actors, which would change the order of turns.
+    experiment = {"clock": "virtual", "devices": devices, "start_within_s": 0.1}
+    config = {"profiles": profiles, "experiment": experiment}
     (tmp_path / "app.py").write_text(ROLES)
     (tmp_path / "app.yaml").write_text(yaml.safe_dump(config))
 

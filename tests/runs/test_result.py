@@ -101,9 +101,11 @@ def test_a_test_without_one_of_the_classes_has_a_caveat(model, rows, caplog):
     assert federated.evaluate(run, "rows.csv", by="site", quiet=True).caveats == []
 
 
-def test_a_continued_model_with_another_test_part_has_a_caveat(caplog):
+def test_a_continued_model_with_another_test_part_has_a_caveat_unless_its_rows_are_known(caplog):
     first = train()
     assert train(start_from=first).caveats == []
+    assert train(start_from=first, test=0.4, metric="loss").caveats == []
+    (first.folder / "known-rows.npz").unlink()
     caveat = Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)
     assert train(start_from=first, test=0.4, metric="loss").caveats == [caveat]
     assert caplog.messages.count(str(caveat)) == 1

@@ -10,7 +10,7 @@ import numpy as np
 from roleml.library.data.common.options import EARLIER_SPLITS, PARTS
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array
 from roleml.library.data.divided_data import Data
-from roleml.library.data.splits.known_rows import UNKNOWN, KnownRows, KnownRowsFolder, row_keys
+from roleml.library.data.known_rows import UNKNOWN, KnownRows, KnownRowsFolder, row_keys
 from roleml.library.floors import is_at_site
 from roleml.shared.errors import option_error
 

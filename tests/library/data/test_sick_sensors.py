@@ -121,7 +121,7 @@ def test_a_schema_is_not_printed_with_a_ruined_scale(capsys):
 def test_a_run_that_began_with_outliers_resumes_with_a_warning(monkeypatch, caplog):
     readings(heat={7: 65535}).to_csv("sick.csv", index=False)
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(inputs, "describe_outliers", lambda _: "")
+        earlier_release.setattr(inputs, "describe_outliers", lambda *_, **__: "")
         begun = train("sick.csv", checkpoint="saved", resume=True)
     assert train("sick.csv", checkpoint="saved", resume=True, rounds=2).folder == begun.folder
     assert SPIKE in caplog.text

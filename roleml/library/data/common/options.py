@@ -49,7 +49,7 @@ SOUGHT_END = "sought_end"
 REBATCHED_PARTS = "rebatched_parts"
 #: the argument of `read` with which a run with noise leaves rare categories out of its schema
 HIDES_RARE_NAMES = "hides_rare_names"
-#: the argument of `read` with the rows that the model of `start_from` knows: see `splits/known_rows.py`
+#: the argument of `read` with the rows that the model of `start_from` knows: see `known_rows.py`
 EARLIER_SPLITS = "earlier_splits"
 NEW_DATA = (*OF_FILES, "transforms")
 """The options of data that may be different for new samples."""
