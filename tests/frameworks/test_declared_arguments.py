@@ -42,7 +42,7 @@ def test_a_checkpoint_of_any_model_records_the_guesses_that_were_left_out():
         ("torch-module", "scale"),
         ("lightning-module", "scale keeps_objects"),
         ("keras-model", "scale one_class adapted policy ema_epoch"),
-        ("estimator", "scale consensus"),
+        ("estimator", "scale consensus class_weights"),
     ],
 )
 def test_a_run_that_began_without_these_arguments_continues_without_them(wrapper, names):

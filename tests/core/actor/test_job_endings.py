@@ -276,17 +276,17 @@ def test_hosted_runs_the_queued_jobs_of_a_role_whose_run_lasts_until_its_stop(mo
             self.is_stopped.set()
 
     monkeypatch.setattr("roleml.testing.private_actors.GRACE_S", DEADLINE_S)
-    monkeypatch.setattr("roleml.testing.private_actors.PrivateActors._await_work", lambda *_: None)
     with hosted(Service(), members={"worker": [Worker()]}) as service:
         futures = [service.role.workers.submit("square", {"n": n}) for n in range(200)]
     assert list(map(result, futures)) == [n * n for n in range(200)]
 
 
-def test_hosted_warns_of_the_jobs_that_it_cancels(caplog):
+def test_hosted_warns_of_the_jobs_that_it_cancels(caplog, monkeypatch):
+    monkeypatch.setattr("roleml.testing.private_actors.GRACE_S", 0.5)
     with hosted(Search(), members={"worker": []}) as search:
         futures = [search.role.workers.submit("square", {"n": n}) for n in range(2)]
     assert all(future.cancelled() for future in futures)
-    assert complaints(caplog)[0].startswith("the end of hosted() cancels 2 unfinished jobs of a WorkerPool")
+    assert "unfinished work: no member can take 2 jobs of hosted/search.workers" in caplog.text
 
 
 def test_hosted_finishes_jobs_that_callbacks_submit_and_the_latest_value():
