@@ -140,6 +140,11 @@ class Saved:
             "these settings to resume, or choose another folder for checkpoints to begin a new run"
         )
 
+    def _may_have_trimmed_nothing(self, folder: Path) -> bool:
+        """Return False if a release that stops at a trimmed mean without effect has begun the run."""
+        run = self.find_run(folder)
+        return run is None or run.began_before((2, 0))
+
     def _changed_settings(
         self, now: Saved, folder: Path, defaults: Mapping[str, Any], has_same_options: bool
     ) -> Iterator[tuple[tuple[str, ...], str]]:
@@ -168,8 +173,8 @@ class Saved:
                 continue  # a solver's rounds stay the same, and only end later
             if is_newly_named_encoding(names[-1], *values):
                 continue
-            if names[-3:] == _TRIMMED_SHARE and values[1] == 0:
-                continue  # a run whose 'beta' has trimmed nothing can only go on with 0
+            if names[-3:] == _TRIMMED_SHARE and values[1] == 0 and self._may_have_trimmed_nothing(folder):
+                continue  # such a run can only go on with a 'beta' of 0
             if names[-1] == "seed" and self.seed != now.seed:
                 continue
             if _is_written_default(now.settings, names, values, defaults):

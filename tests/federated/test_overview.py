@@ -62,6 +62,7 @@ TESTS = (
     "statistics"
 )
 NOISE = ["delta", {"clip": {"norm": 1}}, {"noise": {"multiplier": 1}}]
+POSITIVE = "'y' is the positive class. To change this, list 'x' last in 'classes'"
 FEW = "client-level DP adds so much noise that models learn little with fewer than 100 clients"
 
 
@@ -92,8 +93,8 @@ FEW = "client-level DP adds so much noise that models learn little with fewer th
         ({**SCRIPT, "data": None}, "clients", ["4, with their own data"]),
         ({"batch_size": 5}, LINEAR, ["3 parameters, batches of 5"]),
         ({"script": "own.py"}, LINEAR, ["3 parameters"]),
-        ({"epsilon": 1, "clients": 99}, "note", [STANDARDISED, TESTS, FEW]),
-        ({"epsilon": 1, "clients": 100}, "note", [STANDARDISED, TESTS]),
+        ({"epsilon": 1, "clients": 99}, "note", [POSITIVE, STANDARDISED, TESTS, FEW]),
+        ({"epsilon": 1, "clients": 100}, "note", [POSITIVE, STANDARDISED, TESTS]),
         (
             {"model": "trees"},
             "method",
@@ -118,7 +119,7 @@ FEW = "client-level DP adds so much noise that models learn little with fewer th
             ["weight differences, then clipping to L2 norm 1, then Gaussian noise at the server"],
         ),
         ({"updates": NOISE}, "privacy", ["client-level DP, with an unlimited epsilon and delta 1e-05"]),
-        ({"updates": NOISE}, "note", [STANDARDISED, TESTS]),
+        ({"updates": NOISE}, "note", [POSITIVE, STANDARDISED, TESTS]),
         (
             {"updates": ["delta", {"top-k": {"share": 0.07, "feedback": False}}]},
             "updates",
@@ -128,8 +129,7 @@ FEW = "client-level DP adds so much noise that models learn little with fewer th
     ],
 )
 def test_the_lines_before_a_run_say_what_it_will_do(options: Any, label: str, texts: list[str]) -> None:
-    found = lines(overview(**options).understood, label)
-    assert [line for line in found if "is the positive class" not in line] == texts
+    assert lines(overview(**options).understood, label) == texts
 
 
 class Undescribed(Architecture):

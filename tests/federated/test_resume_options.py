@@ -15,6 +15,7 @@ from roleml.library.data import data, read, reader_choice
 from roleml.library.data.common.cache import Cache
 from roleml.library.data.tables import file_ends
 from roleml.library.mergers.robust import TrimmedMean
+from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 
 pytestmark = [pytest.mark.slow, pytest.mark.extra]
@@ -112,6 +113,9 @@ def test_a_trimmed_mean_that_has_trimmed_nothing_resumes_as_the_plain_mean(monke
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(TrimmedMean, "why_plain_mean", lambda *_: None)
         begun = train(1, merger="trimmed-mean")
+    stored = Run.read(begun.folder)
+    stored.versions = {**stored.versions, "roleml": "1.5.0"}
+    stored.save()
     with pytest.raises(ConfigError, match="the trimmed mean of 2 models trims nothing"):
         train(2, merger="trimmed-mean")
     continued = train(2, merger={"type": "trimmed-mean", "options": {"beta": 0}})
@@ -119,6 +123,15 @@ def test_a_trimmed_mean_that_has_trimmed_nothing_resumes_as_the_plain_mean(monke
     averaged = train(2, checkpoint="other")  # the clients are equally large
     both = (run.predict_proba("clinics/north.csv") for run in (continued, averaged))
     np.testing.assert_allclose(*both, atol=0.01)
+
+
+def test_a_trimmed_mean_that_trims_does_not_resume_as_the_plain_mean():
+    def trimmed(beta):
+        return {"merger": {"type": "trimmed-mean", "options": {"beta": beta}}, "by": False, "clients": 4}
+
+    train(1, **trimmed(0.25))
+    with pytest.raises(CommandError, match=r"beta was 0\.25, and is 0"):
+        train(2, **trimmed(0))
 
 
 @pytest.mark.parametrize(("model", "is_read"), [("mlp", False), ("mlp", True), ("trees", False)])

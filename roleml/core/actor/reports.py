@@ -158,7 +158,7 @@ class Reports:
         return {
             **describe_role(name, type(role), self.stats, str(control.status.name), control.executing),
             "events": self.sources.emitted(name),
-            **({"run": self.runnables.describe(name, role)} if isinstance(role, Runnable) else {}),
+            **({"run": self.runnables.describe(name)} if isinstance(role, Runnable) else {}),
         }
 
 

@@ -109,8 +109,7 @@ class PlannedRun:
     @property
     def failures(self) -> list[str] | None:
         """The `Outcome.failures` of a complete run, or None for one of RoleML 1.3.0 or earlier."""
-        version = Run.read(self.folder).versions.get("roleml", "0.0")
-        if tuple(map(int, re.findall(r"\d+", version)[:2])) < (1, 4):
+        if Run.read(self.folder).began_before((1, 4)):
             return None
         with reading(self.folder / OUTCOME):
             return list(json.loads((self.folder / OUTCOME).read_bytes()).get("failures", ()))
@@ -166,7 +165,7 @@ def with_guesses_of_earlier_runs(experiment: Experiment, folder: Path) -> Experi
         return experiment
     decisions = StoredDecisions(
         lacks_detector_defaults=any(map(lacks_detector_defaults, earlier_settings)),
-        lacks_guesses=any(run.versions.get("roleml", "0.").startswith(("0.", "1.")) for run in earlier_runs),
+        lacks_guesses=any(run.began_before((2, 0)) for run in earlier_runs),
         classes_of_sweep=list(map(_classes_of, complete)),
     )
     return experiment.with_decisions(decisions)
