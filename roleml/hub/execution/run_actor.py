@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import threading
 from typing import Any
 
 from roleml.core.actor.actor import Actor, take_last_step
@@ -28,8 +27,8 @@ class RunActor(Actor):
     def __init__(self, context: Context, **options: Any) -> None:
         super().__init__(context, **options)
         self._has_stopped = False
-        #: the thread that stops the roles, until it has done so. A `run()` counts until it has ended
-        self._stopper: threading.Thread | None = None
+        self._is_ending_roles = False
+        #: `LastSteps` forgets a failed `run()` once its role is removed, and a run with commands has no book
         self._failed_runs: list[str] = []
         self.when_returned(self._record_end)
 
@@ -46,18 +45,15 @@ class RunActor(Actor):
                 f"actor {self.profile.name} cannot be stopped by its own handler, as it would wait for "
                 "that handler; stop it from another thread"
             )
-        runnables = self._parts.runnables
         with self.management_lock:
             if self._has_stopped:
                 return True
-            self._stopper = threading.current_thread()
+            self._is_ending_roles = True
             self._has_stopped = True
-        is_in_run = runnables.runs_here()
         try:
             return self._end_roles(timeout_s)
         finally:
-            if not is_in_run:
-                self._stopper = None
+            self._is_ending_roles = False
 
     def _end_roles(self, timeout_s: float | None) -> bool:
         kept = set(self._last_steps.own_roles)
@@ -95,8 +91,7 @@ class RunActor(Actor):
     def look(self, *arguments: Any) -> Look:
         """Work like `LastSteps.look`, and count a stop of the roles as work."""
         look: Look = take_last_step(self, "look", *arguments)
-        stopper = self._stopper
-        if stopper is not None and stopper.is_alive():
+        if self._is_ending_roles:
             look = look._replace(awaited=[*look.awaited, f"the stop of {self.profile.name}"])
         return look._replace(has_stopped=self._has_stopped)
 
