@@ -146,7 +146,8 @@ def test_a_run_finishes_from_its_checkpoints(broker_server, package_of, hub_is_f
 
         assert upgrade.named_as_old() == []
         assert upgrade.rounds() == list(range(1, ROUNDS + 1))
-        study.type(f"{SUBMIT} --study 1 --watch")
+        # The upgraded run has kept its order of the classes. A new one would number the rare `ill` 1.
+        study.type(f"{SUBMIT} --study 1 --set classes=[ill,well] --watch")
         undisturbed = upgrade.run_folder.with_name("3")
         with np.load(upgrade.run_folder / "model.npz") as found, np.load(undisturbed / "model.npz") as right:
             for name in right:
