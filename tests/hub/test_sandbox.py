@@ -26,8 +26,11 @@ from roleml.hub.at_site.trial import try_run
 from roleml.hub.site_rules.budget import LEDGER, Charge, Ledger
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.ui.record_tables import run_details
+from roleml.library.caveats import CaveatKind
+from roleml.runs.notes import RunNotes
 from tests.broker.fixtures import vhost_on
 from tests.hub.sites import schema
+from tests.hub.test_deliver_if import CUT, LIFE, readings
 from tests.hub.world import alone, study, weights_in, world_on, write
 from tests.programs import ROOT
 from tests.proxy import TunnelProxy, serving
@@ -80,6 +83,32 @@ for round in federated.rounds(model):
         open("factor.txt")
     model["weights"] = model["weights"] + STEP
     round.answer(samples=10, loss=1.0)
+"""
+#: a model that prints the inputs with which it trains and tests. Its process's output is the site's log
+PRINTING = """
+import os
+import numpy as np
+
+class Model:
+    def __init__(self):
+        self.params = {"weights": np.zeros(2)}
+
+    def get_params(self):
+        return self.params
+
+    def set_params(self, params):
+        self.params = dict(params)
+
+    def train(self, batches, **_):
+        return self.show("TRAINED", batches)
+
+    def test(self, batches):
+        return self.show("TESTED", batches)
+
+    def show(self, label, batches):
+        ages = [round(float(row[0]) * 17 + 60) for x, _ in batches for row in x]
+        os.write(2, f"{label} {ages}\\n".encode())  # in one piece, so that it is one line of the log
+        return {"loss": 1.0}
 """
 
 
@@ -358,3 +387,61 @@ def test_a_script_trains_until_it_needs_a_hidden_file_and_the_log_says_how_to_al
     file = write(world.folder / "project/study.yaml", config)
     assert world.ended(world.submit(file, signed=False)).state == "failed"
     world.until(lambda: f"sandbox: {{read: [{world.folder}/project/factor.txt]}}" in world.log("north"))
+
+
+def printed_rows(world, number, label):
+    lists = re.findall(rf"run {number} \| {label} (.*)", world.log("north"))
+    return {row for each in lists for row in json.loads(each)}
+
+
+@pytest.mark.long
+def test_no_row_that_has_trained_tests_after_the_file_has_grown(world):
+    configure(world, "north", data={"patients": "data/growing.csv"}, min_count=1)
+    (world.folder / "printing.py").write_text(PRINTING)
+    options = {
+        "data": "patients",
+        "model": "printing.Model",
+        "schema": schema(),
+        "rounds": 1,
+        "validation": 0,
+    }
+    trained = set()
+    for count in (100, 140):
+        rows = "".join(f"{age},{'yes' if age % 3 else 'no'}\n" for age in range(count))
+        (world.folder / "data/growing.csv").write_text(f"age,readmitted\n{rows}")
+        config = {"federated": options, "fleet": {"devices": "north"}}
+        number = world.submit(write(world.folder / "growing.yaml", config))
+        folder = world.result(number)
+        wait_until_idle(world)
+        trained |= printed_rows(world, number, "TRAINED")
+        tested = printed_rows(world, number, "TESTED")
+        assert tested == set(range(count)) - trained
+        assert 0.15 < len(tested) / count < 0.25
+        assert CaveatKind.MAY_TEST_ON_TRAINED_ROWS not in [
+            each.kind for each in RunNotes.read(folder).caveats
+        ]
+        options["start_from"] = str(folder)
+
+
+@pytest.mark.long
+def test_a_site_that_forbids_a_column_of_the_model_in_use_tests_the_new_one_without_it(world, monkeypatch):
+    monkeypatch.chdir(world.folder)
+    table = readings(0)
+    table.to_csv("data/wear.csv", index=False)
+    at_hub = {"hub": world.urls["alice"], "fleet": {"devices": "north", "data": "wear", "deliver_as": "wear"}}
+
+    def train(inputs, **rules):
+        configure(world, "north", data={"wear": "data/wear.csv"}, **rules)
+        trained = federated.train(
+            "mlp", "data/wear.csv", **LIFE | {"columns": inputs}, epochs=3, rounds=2, **at_hub
+        )
+        number = max(run.number for run in world.client().overview().runs)
+        world.until(lambda: "stored on 1 of 1" in world.client().view(number).delivery)
+        return trained
+
+    train(["heat", "shake"])
+    assert "comparison" in train(["heat", "shake"]).result
+    second = train(["heat"], columns={"wear": {"never": ["shake"]}})
+    assert "comparison" not in second.result
+    errors = abs(second.predict(table[CUT:]) - table["life"][CUT:])
+    assert second.result["clients.test_mae"] == pytest.approx(errors.mean(), 1e-4)

@@ -20,6 +20,7 @@ from roleml.library.recorder.logs import read_logs
 from roleml.runs.notes import RunNotes
 from roleml.runs.run import Run
 from roleml.runs.statistics.result import Statistics
+from tests.hub.open_sites import OpenSites
 from tests.hub.sites import NAMES, SUM, Seen, Sites, network_run, schema, trees
 
 pytestmark = pytest.mark.slow
@@ -47,7 +48,7 @@ def used_rows(monkeypatch: pytest.MonkeyPatch) -> dict[tuple[str, str], set[int]
 
 
 def write_tables(sites: Sites, count: int, **columns: Any) -> None:
-    for seed, name in enumerate(NAMES):
+    for seed, name in enumerate(sites.names):
         ages = np.random.default_rng(seed).uniform(20, 90, count).round(3)
         rows = pd.DataFrame({**columns, "age": ages, "readmitted": np.where(ages > 55, "yes", "no")})
         rows.to_csv(sites.folder / f"{name}.csv", index=False)
@@ -118,6 +119,26 @@ def test_no_row_that_has_trained_tests_while_the_files_grow(rules: Any, sites: S
     assert len(keys) == 400
     assert not any(str(key) in sent for key in keys.tolist())
     assert not list(seen.folder.rglob("known-rows*"))
+
+
+def test_no_row_that_has_trained_tests_in_an_open_run_while_the_files_grow(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, used_rows: Any
+) -> None:
+    monkeypatch.setenv(floors.SUBMITTED, "1")
+    sites = OpenSites(tmp_path, monkeypatch, keys=False)
+    trained: dict[str, set[int]] = {name: set() for name in sites.names}
+    start = None
+    for count in (300, 400):
+        write_tables(sites, count)
+        used_rows.clear()
+        _, seen = sites.run_open(network_run(start_from=start, updates=[], rounds=3, per_round=2))
+        for name in sites.names:
+            assert trained[name].isdisjoint(used_rows[name, "test"])
+            assert 0.15 < len(used_rows[name, "test"]) / count < 0.25
+            trained[name] |= used_rows.get((name, "train"), set())
+        assert any(trained.values())
+        assert not has_caveat(seen)
+        start = str(seen.folder)
 
 
 def test_a_run_that_changes_values_cannot_ask_whether_all_rows_are_known(sites: Sites) -> None:
