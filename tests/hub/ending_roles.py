@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from pathlib import Path
 
@@ -180,6 +181,14 @@ class Asker(Source):
         self.call_task("peer", "read").result()
 
 
+class Remover(Source):
+    def act(self):
+        (peer,) = self.ctx.members("peer")
+        while not self.base.reports_of([peer.actor_name])[peer.actor_name]["last_failure"]:
+            time.sleep(0.05)
+        self.call("peer", "leave")
+
+
 class Reader(Marking):
     """Fails with the values of a patient, wherever a site can fail."""
 
@@ -199,5 +208,9 @@ class Reader(Marking):
 
 
 class RunningReader(Reader, rml.Runnable):
+    @rml.Service(expand=True)
+    def leave(self, _):
+        threading.Thread(target=self.base.stop).start()
+
     def run(self):
         self.fail()

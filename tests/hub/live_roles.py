@@ -92,7 +92,7 @@ class Sleeper(Traced, rml.Runnable):
         self.hold()
 
 
-class Listener(Sleeper):
+class Adopter(Sleeper):
     def __init__(self, out):
         super().__init__(out)
         self._values = {}
@@ -108,6 +108,8 @@ class Listener(Sleeper):
         self._values["array"] = array.tolist()
         self._has_both.release()
 
+
+class Listener(Adopter):
     def run(self):
         super().run()
         while len(self._values) < 2:

@@ -8,7 +8,10 @@ from typing import Any
 import torch
 from tutorial_tasks import TASKS
 
+import roleml.essentials as rml
 from roleml import federated
+from roleml.library.architectures import ClientNames, Setup
+from roleml.library.architectures.server import Server
 
 
 def read(path: str) -> Any:
@@ -76,6 +79,24 @@ def fit_more_each_round(model: Any, batches: Any, optimizer: Any) -> None:
 def evaluate(model: Any, batches: Any) -> dict[str, float]:
     errors = torch.cat([(model(x) - y).abs().flatten(1).mean(1) for x, y in batches])
     return {"loss": errors.mean().item()}
+
+
+class Auditor(rml.Role):
+    needs_no_checkpoint = True
+
+    @rml.EventHandler("audited", "round-completed")
+    def check(self, *_: Any) -> None:
+        raise ZeroDivisionError
+
+
+class Audited(Server):
+    """The usual rounds, with a handler on each site that fails after each."""
+
+    def build(self, setup: Setup) -> dict[str, Any]:
+        config = super().build(setup)
+        config["roles"][ClientNames.ALL]["auditor"] = {"class": f"{__name__}.Auditor"}
+        config["relationship_rules"][ClientNames.ALL] = {"audited": "server/coordinator"}
+        return config
 
 
 def __getattr__(name: str) -> Any:

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import math
 import re
 import sys
 from dataclasses import asdict, replace
 
 import pytest
 
-from roleml.hub.at_user.packing import Draft
+from roleml.core.context import RoleInstanceID
+from roleml.hub.at_user.packing import Draft, read_submission
+from roleml.hub.common.messages import HUB, RunView
 from roleml.hub.common.signatures import public_key, sign
+from roleml.hub.common.status_text import state_and_refusals
 from roleml.hub.common.submission import Submission, _encode
-from roleml.hub.execution import journal
+from roleml.hub.execution import ending, journal
 from roleml.library.recorder.entries import RECORD, read_record
 from tests.hub.ending_runs import marks, write_run
 from tests.hub.site_rules.test_planted_values import leaves_of
-from tests.hub.sites import Sites, write_tables
+from tests.hub.sites import NAMES, Sites, network_run, statistics, trees, write_tables
+from tests.hub.world import study
 
 pytestmark = pytest.mark.extra  # signatures
 
@@ -48,6 +54,20 @@ def site(empty_folder, monkeypatch):
     return OneSite(empty_folder, monkeypatch, "north", keys=False)
 
 
+def shown_to_submitter(seen):
+    view = RunView(1, "alice", "app", "failed", hosts={"board1": "north"}, refusals={HUB: seen.error})
+    return state_and_refusals(replace(view, reason="its server has failed"))
+
+
+def miss_requests(monkeypatch, step, count):
+    """Let the first requests of a step of the ending miss all sites, as if they were offline."""
+    ask = getattr(ending, step)
+    numbers = itertools.count()
+    monkeypatch.setattr(
+        ending, step, lambda asker, actors, *rest: ask(asker, actors if next(numbers) >= count else [], *rest)
+    )
+
+
 @with_and_without_commands
 def test_unread_tasks_are_finished(site, commands):
     seen = site.end(site.submission("Sender", "Keeper", commands=commands))
@@ -69,7 +89,8 @@ def test_no_run_begins_before_its_listener_has_started(site, commands):
 @with_and_without_commands
 def test_a_failed_handler_fails_the_run(site, commands):
     seen = site.end(site.submission("Source", "Divider", commands=commands))
-    assert "board1/role.on_made failed on server/role.made: ZeroDivisionError" in seen.error
+    _, cause = shown_to_submitter(seen)
+    assert cause.startswith("north: board1/role.on_made failed on server/role.made: ZeroDivisionError")
     assert not (seen.folder / "outcome.json").exists()
 
 
@@ -95,7 +116,10 @@ def test_a_slow_element_is_written_before_the_run_ends(site, commands, monkeypat
 
 def test_an_unwritten_element_fails_even_a_run_that_is_not_strict(site):
     seen = site.end(site.submission("Source", "Owner", serializer="save_on_full_disk", is_strict=False))
-    assert seen.error.startswith("OSError: element board1/role.model is not saved: ")
+    state, cause = shown_to_submitter(seen)
+    assert state == "failed: not all of its work was done and stored"
+    assert cause.startswith("north: element board1/role.model is not saved: ")
+    assert "No space left on device" in cause
 
 
 @with_and_without_commands
@@ -113,6 +137,79 @@ def test_a_run_that_stops_its_actor_has_its_tasks_finished_and_its_element_writt
 def test_a_run_that_fails_after_it_has_stopped_its_actor_fails_the_run(site, commands):
     seen = site.end(site.submission("Keeper", "Quitter", commands=commands, error="yes"))
     assert re.search(r"run\(\) of board1/role failed: .*ZeroDivisionError", seen.error)
+
+
+def test_a_failed_run_fails_the_run_although_its_role_is_removed_afterwards(site):
+    seen = site.end(site.submission("Remover", "RunningReader", error="text"))
+    assert "run() of board1/role failed: KeyError" in seen.error
+
+
+@with_and_without_commands
+@pytest.mark.parametrize(("step", "count"), [("looks_of", 5), ("closings_of", 1)])
+def test_the_failed_handler_of_a_site_outlasts_an_outage(site, commands, step, count, monkeypatch):
+    miss_requests(monkeypatch, step, count)
+    seen = site.end(site.submission("Source", "Divider", commands=commands))
+    _, cause = shown_to_submitter(seen)
+    assert cause.startswith("north: board1/role.on_made failed on server/role.made: ZeroDivisionError")
+
+
+@pytest.mark.parametrize(("step", "count"), [("looks_of", 5), ("closings_of", 1)])
+def test_a_site_writes_its_elements_after_an_outage(site, step, count, monkeypatch):
+    monkeypatch.setattr("roleml.core.actor.elements.Elements.finalize", lambda *_, **__: None)
+    miss_requests(monkeypatch, step, count)
+    seen = site.end(site.submission("Source", "Owner", serializer="save_slowly"))
+    assert (seen.error, site.saved_models()) == ("", ["{'weight': 1}"])
+
+
+def test_a_site_that_is_there_and_never_confirms_its_end_fails_the_run(site, monkeypatch):
+    miss_requests(monkeypatch, "closings_of", math.inf)
+    assert "north has not confirmed" in site.end(site.submission("Source", "Keeper")).error
+
+
+def test_an_elastic_run_waits_for_no_absent_site(site, monkeypatch):
+    miss_requests(monkeypatch, "looks_of", math.inf)
+    assert not site.end(site.submission("Source", "Keeper", commands=False, elastic=True)).error
+
+
+@pytest.mark.parametrize(
+    "section",
+    [network_run(), network_run(architecture="gossip", updates=[]), trees(), statistics()],
+    ids=["server", "gossip", "trees", "statistics"],
+)
+def test_the_librarys_runs_wait_for_no_absent_client(empty_folder, section, monkeypatch):
+    write_tables(empty_folder)
+    miss_requests(monkeypatch, "looks_of", math.inf)
+    seen = Sites(empty_folder, monkeypatch, *NAMES, keys="gossip" not in str(section)).run(section, {})
+    assert (seen.reasons, seen.error) == ([], "")
+
+
+def test_the_rounds_of_a_list_wait_for_no_absent_client_with_a_class_of_its_own(site, monkeypatch):
+    miss_requests(monkeypatch, "looks_of", math.inf)
+    site.trusts = {"alice": public_key(site.folder / "users", "alice")}
+    file = study(site.folder, "rounds", 1)
+    assert not site.end(read_submission(file, key_file=site.folder / "users/alice.key")).error
+
+
+@pytest.mark.parametrize(
+    ("further", "only_serves_rounds"),
+    [
+        ("tester", True),
+        ("app.Auditor", False),
+        ({"class": "tester", "impl": {"model": {"serializer_destination": "model.npz"}}}, False),
+    ],
+)
+def test_a_client_is_awaited_if_it_has_a_further_role_of_the_user_or_an_element_to_write(
+    further, only_serves_rounds
+):
+    trainer = RoleInstanceID("c1", "trainer")
+    configs = {
+        "edge1": {
+            "roles": {"edge": "roleml.library.architectures.hierarchy.EdgeAggregator"},
+            "relationships": {"client": [trainer]},
+        },
+        "c1": {"roles": {"trainer": "app.Trainer", "further": further}, "relationships": {}},
+    }
+    assert ("c1" in ending.actors_that_only_serve_rounds(configs, [])) == only_serves_rounds
 
 
 @pytest.mark.long

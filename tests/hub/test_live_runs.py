@@ -122,14 +122,16 @@ def test_a_value_that_is_no_result_fails_the_run(world, tmp_path):
 
 @pytest.mark.long
 def test_a_returned_run_is_not_repeated_and_leaves_its_result_state_and_values(world, tmp_path):
-    roles = {"center": "Publisher", "worker1": "Listener", "worker2": "Sleeper"}
+    roles = {"center": "Publisher", "worker1": "Listener", "worker2": "Adopter"}
     app = Application(tmp_path / "app", roles, held=["worker1"], experiment=RESULT)
     number = world.submit(app.file)
     world.seen(number, lambda view: view.awaited_runs == ["worker1/role"] and len(app.traces("began")) == 3)
     for name in ("hub", *SITES):
         world.end(name)
     app.release("worker1")
-    world.start_all("hub", "pi1")  # the run no longer needs pi2
+    world.start_all("hub", "pi1")
+    world.seen(number, lambda view: view.awaited_work == "the site pi2")  # no run() has waited for it
+    world.start_all("pi2")
     assert stored_run(world, number)["result"] == {"published": 7}
     assert sorted(app.traces("began")) == ["center", "worker1", "worker1", "worker2"]
     assert app.traces("heard") == [{"version": 7, "array": [0, 1, 2, 3, 4], "answer": 42}]
@@ -235,12 +237,29 @@ def test_an_endless_task_keeps_its_run_waiting_and_is_named_until_the_run_is_sto
 
 @pytest.mark.long
 @pytest.mark.parametrize("commands", [True, False])
-def test_a_site_that_dies_during_the_ending_fails_the_run(world, tmp_path, commands):
-    view = held_at_its_end(world, tmp_path, "Owner", commands=commands, serializer="save_slowly")
+def test_the_ending_waits_for_a_site_that_dies_and_says_so(world, tmp_path, commands):
+    number = held_at_its_end(world, tmp_path, "Owner", commands=commands, serializer="save_slowly").number
     world.end("pi1")
-    error = world.ended(view.number).refusals["hub"]
-    assert "pi1 has not confirmed that the elements of board1 are saved" in error
-    assert "nobody is there to take the task board1/role.keep" in error
+    view = world.seen(number, lambda view: view.awaited_work == "the site pi1" and "pi1" in view.waiting)
+    assert f"its end waits for the site pi1; 'roleml stop {number}' stops the run" in explain_state(view)
+    (tmp_path / "hold").unlink()
+    world.start_all("pi1")
+    stored_run(world, number)
+    assert marks(tmp_path, "kept") == 4
+
+
+@pytest.mark.long
+def test_the_ending_waits_for_a_site_until_the_hub_gives_it_up(world, tmp_path):
+    roles = {"center": "Sleeper", "worker1": "Sleeper", "worker2": "Sleeper"}
+    app = Application(tmp_path / "app", roles, held=["center"], fleet={"at_least": 1, "wait_s": 20})
+    number = world.submit(app.file)
+    world.seen(number, lambda view: view.awaited_runs == ["center/role"] and len(app.traces("began")) == 3)
+    world.end("pi2")
+    app.release("center")
+    world.seen(number, lambda view: view.awaited_work == "the site pi2")
+    stored_run(world, number)
+    assert world.ended(number).reason == "it went on without pi2"
+    assert len(app.traces("began")) == 3
 
 
 @pytest.mark.long
@@ -281,3 +300,4 @@ def test_a_failed_handler_fails_submit_unless_it_is_not_strict(world, tmp_path, 
     code, output = run_program(tmp_path, "roleml", "submit", *words, *flags)
     assert code == expected, output
     assert "board1/role.on_made failed on server/role.made: ZeroDivisionError" in output
+    assert ("pi1: board1/role.on_made failed" in output) == bool(expected)

@@ -27,6 +27,7 @@ from safetensors.torch import load_file
 from sklearn.linear_model import LogisticRegression
 
 from roleml import federated
+from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.short_form.looking.batch_format import adapt_data_to_model
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.experiments.short_form.looking.sample_look import format_of_sample
@@ -140,6 +141,21 @@ def test_sites_validate_only_in_the_rounds_of_validate_every(world: World, mine:
     entries = Reader(deployed.folder, keeps_entries=True).read().entries
     assert [entry.step for entry in entries if "clients.val_loss" in entry.values] == [2, 4, 5]
     assert deployed.result["round"] in (1, 3, 4)
+
+
+@pytest.mark.long
+def test_a_failed_handler_on_sites_fails_a_training_unless_it_is_not_strict(world: World, mine: Any) -> None:
+    options: dict[str, Any] = {"target": "ill", "architecture": mine.Audited, "quiet": True, **OPTIONS}
+    failure = "/auditor.check failed on server/coordinator.round-completed: ZeroDivisionError"
+    with pytest.raises(HandlerError) as failed:
+        federated.train("mlp", "visits", **options, **at_hub(world))
+    assert all(f"{site}: {site}{failure}" in str(failed.value) for site in SITES), failed.value
+    tolerant = federated.train("mlp", "visits", strict=False, **options, **at_hub(world))
+    warnings = json.loads((tolerant.folder / "outcome.json").read_text())["warnings"]
+    assert all(any(text.startswith(site + failure) for text in warnings) for site in SITES), warnings
+    del options["architecture"]
+    undisturbed = federated.train("mlp", "visits", **options, **at_hub(world))
+    assert tolerant.result["clients.test_loss"] == pytest.approx(undisturbed.result["clients.test_loss"])
 
 
 def tiny_language_model() -> str:

@@ -8,16 +8,24 @@ from dataclasses import replace
 from typing import Any
 
 from roleml.core.actor.last_steps import Closing, Look
+from roleml.core.context import RoleInstanceID
 from roleml.core.ending import Verdict, Way, end_run, first_failures
 from roleml.core.role.base import Role
 from roleml.core.run_methods import RunEndedError
+from roleml.hub.common.messages import INCOMPLETE
 from roleml.hub.execution.journal import closings_of, looks_of
 from roleml.hub.execution.run_actor import RunActor
+from roleml.library.rounds.clients.presence import CLIENT
+from roleml.names import SHORT_NAMES
+from roleml.runs.config_reader import class_of
 from roleml.runs.settings import settings as values_in
 from roleml.shared.overlapping import in_background
 from roleml.shared.units import some_of
 
 logger = logging.getLogger("roleml.hub")
+
+#: The steps are repeated if a site leaves while it writes, or is given up. A site may fail there each time.
+MOST_ATTEMPTS = 3
 
 
 class Ending:
@@ -42,6 +50,7 @@ class Ending:
         self._online: list[str] = []
         self._silent: set[str] = set()
         self._closings: dict[str, Closing] = {}
+        self._has_closed = False
 
     def end(
         self,
@@ -49,30 +58,48 @@ class Ending:
         close: Callable[[list[str]], object],
         timeout_s: float,
         *,
-        expects_absence: bool,
+        expects_absence: Callable[[], bool],
+        awaited: Callable[[], Mapping[str, str]] = dict,
     ) -> Verdict:
-        """Finish the work of all actors that are there, and write their elements.
+        """Finish the work of all actors that are there or awaited, and write their elements.
+
+        The hub may give up a site meanwhile, which changes the answers of the functions.
 
         Args:
             on_sites: returns the actors on sites that may be there.
             close: gets those that are there, and calls `close_sites`. It may send further requests meanwhile.
             timeout_s: the time after which a silent site counts as absent.
+            awaited: returns the site of each actor for whose return the ending waits.
         """
 
         def ask(step: str, *arguments: Any) -> Mapping[str, Any]:
             if step == "look":
-                return self._look(on_sites(), timeout_s, *arguments)
-            closed = in_background(close, self._online)
+                looks = self._look(on_sites(), timeout_s, *arguments)
+                due = {name: site for name, site in awaited().items() if name not in self._closings}
+                return {name: _look_at_absent(site) for name, site in due.items()} | looks
+            if self._has_closed:
+                closed = in_background(self.close_sites, set(self._online) - self._closings.keys())
+            else:
+                closed = in_background(close, self._online)
+            self._has_closed = True
             here = {name: actor.close() for name, actor in self._actors.items()}
             closed.result()
             return self._closings | here
 
         how_to_stop = f"'roleml stop {self._number}'"
-        way = Way(ask=ask, expects_absence=expects_absence, show=self._show_work, how_to_stop=how_to_stop)
+        work_s = 0.0
         try:
-            return end_run(way)
+            for _ in range(MOST_ATTEMPTS):
+                way = Way(
+                    ask=ask, expects_absence=expects_absence(), show=self._show_work, how_to_stop=how_to_stop
+                )
+                verdict = end_run(way)
+                work_s += verdict.work_s
+                if awaited().keys() <= self._closings.keys() and way.expects_absence == expects_absence():
+                    break
         finally:
             self._show("")
+        return replace(verdict, work_s=work_s)
 
     def _look(
         self, on_sites: Collection[str], timeout_s: float, begins_generation: bool, stopped: Collection[str]
@@ -103,18 +130,58 @@ class Ending:
             )
 
     def with_unconfirmed(
-        self, verdict: Verdict, hosts: Mapping[str, str], configs: Mapping[str, Any], *, waits: bool
+        self,
+        verdict: Verdict,
+        hosts: Mapping[str, str],
+        configs: Mapping[str, Any],
+        awaited: Collection[str],
+        *,
+        waits: bool,
     ) -> Verdict:
-        """Add the absent sites that have elements to write. Only warn of them unless the run `waits`."""
-        texts = [
-            f"{site} has not confirmed that the elements of {name} are saved"
-            for name, site in hosts.items()
-            if name not in self._closings and saves_elements(configs[name])
-        ]
-        if waits:
-            return replace(verdict, unwritten=[*verdict.unwritten, *texts])
-        warn_of_failures(texts)
-        return verdict
+        """Add the sites that have not closed, if they are `awaited`, or have elements to write.
+
+        Only warn of the latter unless the run `waits`.
+        """
+        unwritten = list(verdict.unwritten)
+        tolerated = []
+        for name, site in hosts.items():
+            if name not in self._closings and (name in awaited or saves_elements(configs[name])):
+                text = f"{site} has not confirmed that the elements of {name} are saved"
+                (unwritten if waits or name in awaited else tolerated).append(text)
+        warn_of_failures(tolerated)
+        return replace(verdict, unwritten=unwritten)
+
+
+def _look_at_absent(site: str) -> Look:
+    """Return the look of an actor that does not answer. Its return is the work that the ending awaits."""
+    text = f"the site {site}"
+    return Look(awaited=[text], later=(), stored=(), stuck=(), progress=-1, last=text, sent={}, arrived={})
+
+
+def actors_that_only_serve_rounds(
+    configs: Mapping[str, Any], clients: Collection[RoleInstanceID]
+) -> set[str]:
+    """Return the actors whose absence only the library's rounds need to judge, by their quorums.
+
+    Such an actor saves no element, and each of its roles is a client or a class of the library.
+
+    Args:
+        clients: those of the hub's roles. An aggregator on a site may have further ones.
+    """
+    clients = set(clients).union(*(config["relationships"].get(CLIENT, ()) for config in configs.values()))
+    return {
+        name
+        for name, config in configs.items()
+        if not saves_elements(config)
+        and all(
+            RoleInstanceID(name, role) in clients or _is_of_library(class_of(spec))
+            for role, spec in config["roles"].items()
+        )
+    }
+
+
+def _is_of_library(class_name: str) -> bool:
+    return class_name in SHORT_NAMES or class_name.startswith("roleml.")
 
 
 def warn_of_failures(failures: Collection[str]) -> None:
@@ -124,13 +191,10 @@ def warn_of_failures(failures: Collection[str]) -> None:
 
 
 def require_success(verdict: Verdict, *, strict: bool) -> None:
-    """Work like `Verdict.require_success`, but with an error of one line, as a hub shows it."""
-    try:
-        verdict.require_success(strict=strict)
-    except RunEndedError as error:
-        logger.error("%s", error)
-        first_lines = (text.partition("\n")[0] for text in verdict.causes_of_failure(strict=strict))
-        raise RunEndedError("; ".join(first_lines)) from None
+    """Raise RunEndedError unless a run has succeeded. It has `INCOMPLETE`, and a line for each failure."""
+    if causes := verdict.causes_of_failure(strict=strict):
+        logger.error("%s", "\n".join(causes))
+        raise RunEndedError("\n".join([INCOMPLETE, *(text.partition("\n")[0] for text in causes)]))
 
 
 def saves_elements(config: Mapping[str, Any]) -> bool:

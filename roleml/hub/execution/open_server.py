@@ -81,7 +81,10 @@ class OpenServer(Server):
         self._begin_runs(recording, conductor, {})
         outcome = self._execute(recording, conductor, roles)
         verdict = self._ending.end(
-            lambda: self._fleet.active, lambda _: self._rotation.finish(), HURRIED_S, expects_absence=True
+            lambda: self._fleet.active,
+            lambda _: self._rotation.finish(),
+            HURRIED_S,
+            expects_absence=lambda: True,
         )
         reports = self._finish_recording(recording, verdict, configs, HURRIED_S)
         self._set_outcome(outcome, reports, len(configs), _abridged(logged_warnings.texts()))

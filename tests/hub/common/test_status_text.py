@@ -11,6 +11,7 @@ from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.views import device_views, run_view
 from roleml.hub.common.messages import (
     HUB,
+    INCOMPLETE,
     Activity,
     CheckIn,
     DeviceView,
@@ -77,6 +78,23 @@ def test_devices_with_one_reason_share_a_line_of_at_most_eight_names() -> None:
     lines = ["stopped by bob", "a, b, c, d, e, f, g, h and 2 more: no", "k: never"]
     assert state_and_refusals(stopped) == lines
     assert explain_state(stopped) == [*lines, "still stopping on south (offline)"]
+
+
+def test_each_failure_of_an_ending_is_shown_with_its_machine() -> None:
+    on_north = [
+        "element w1/sink.book is not saved: No space",
+        "w1/sink.add failed on server/a.made: KeyError",
+    ]
+    passed_on = "server/a.on_done failed on w1/sink.done: HandlerError: w2/sink.get raised KeyError"
+    at_hub = "server/a.stop() failed on its role's end: OSError: w2/data is missing"
+    error = "\n".join([INCOMPLETE, on_north[0], at_hub, passed_on, on_north[1]])
+    failed = replace(RUN, state="failed", hosts={"w1": "north", "w2": "south"}, refusals={HUB: error})
+    assert state_and_refusals(failed) == [
+        "failed: not all of its work was done and stored",
+        *(f"north: {text}" for text in on_north),
+        f"hub: {at_hub}",
+        f"south: {passed_on}",
+    ]
 
 
 def running(server: Activity, north: Activity, paused: str = "") -> tuple[Schedule, Ticket]:

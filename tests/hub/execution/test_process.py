@@ -53,7 +53,7 @@ class Machine:
     def __init__(self, folder: Path) -> None:
         self.folder, self.results, self.now = folder, folder / "results", 0.0
         self.parts, self.configs = MagicMock(), dict[str, Any]()
-        self.coordinator = Mock(FLCoordinator, wait_for_lost=None, _clients=Mock())
+        self.coordinator = Mock(FLCoordinator, wait_for_lost=None, _clients=Mock(all=set))
         #: the time from which each actor of another machine has started
         self.up_s: dict[str, float] = {}
         self.parts.conduct.return_value = ({"loss": 0.5}, 1.0)
@@ -114,6 +114,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
         monkeypatch.setattr(server, name, getattr(parts, name))
     monkeypatch.setattr(server, "Recording", lambda *_, **__: parts.recording)
     monkeypatch.setattr(ending, "looks_of", lambda _, actors, *__: (dict.fromkeys(actors, IDLE), set()))
+    monkeypatch.setattr(ending, "closings_of", lambda _, actors: dict.fromkeys(actors, Closing([])))
     monkeypatch.setattr(server, "logged_warnings", Mock(texts=list))
     monkeypatch.setattr(sys, "path", sys.path[:])
     return machine
