@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 
 import pytest
+import yaml
 
 from roleml.hub.common.status_text import explain_state
 from roleml.library.recorder.entries import RECORD, read_record
@@ -260,6 +261,22 @@ def test_the_ending_waits_for_a_site_until_the_hub_gives_it_up(world, tmp_path):
     stored_run(world, number)
     assert world.ended(number).reason == "it went on without pi2"
     assert len(app.traces("began")) == 3
+
+
+@pytest.mark.long
+def test_a_run_with_commands_ends_once_the_hub_gives_up_the_site_that_its_ending_awaits(world, tmp_path):
+    (tmp_path / "hold").touch()
+    file = write_run(tmp_path, "Holder", "Waiter", commands=True, at_least=1, wait_s=20)
+    config = yaml.safe_load(file.read_text())
+    config["profiles"].append({"name": "board2"})
+    config["roles"]["board2"] = config["roles"]["board1"]
+    number = world.submit(write(file, config))
+    world.until(lambda: marks(tmp_path, "ran") and (tmp_path / "ran.mark").read_text() == "xx")
+    world.end("pi2")
+    (tmp_path / "hold").unlink()
+    world.seen(number, lambda view: view.awaited_work == "the site pi2")
+    stored_run(world, number)
+    assert world.ended(number).reason == "it went on without pi2"
 
 
 @pytest.mark.long

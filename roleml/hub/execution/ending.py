@@ -77,29 +77,27 @@ class Ending:
                 looks = self._look(on_sites(), timeout_s, *arguments)
                 due = {name: site for name, site in awaited().items() if name not in self._closings}
                 return {name: _look_at_absent(site) for name, site in due.items()} | looks
-            if self._has_closed:
-                closed = in_background(self.close_sites, set(self._online) - self._closings.keys())
-            else:
-                closed = in_background(close, self._online)
+            closed = in_background(self._close_remaining if self._has_closed else close, self._online)
             self._has_closed = True
             here = {name: actor.close() for name, actor in self._actors.items()}
             closed.result()
             return self._closings | here
 
         how_to_stop = f"'roleml stop {self._number}'"
-        work_s = 0.0
+        verdict = Verdict()
         try:
             for _ in range(MOST_ATTEMPTS):
                 way = Way(
                     ask=ask, expects_absence=expects_absence(), show=self._show_work, how_to_stop=how_to_stop
                 )
+                earlier_s = verdict.work_s
                 verdict = end_run(way)
-                work_s += verdict.work_s
+                verdict = replace(verdict, work_s=earlier_s + verdict.work_s)
                 if awaited().keys() <= self._closings.keys() and way.expects_absence == expects_absence():
                     break
         finally:
             self._show("")
-        return replace(verdict, work_s=work_s)
+        return verdict
 
     def _look(
         self, on_sites: Collection[str], timeout_s: float, begins_generation: bool, stopped: Collection[str]
@@ -115,6 +113,9 @@ class Ending:
         if work:  # the run waits anyway, and a silent site may just be busy with this work
             self._silent.clear()
         self._show(some_of(work) if work else "")
+
+    def _close_remaining(self, online: list[str]) -> None:
+        self.close_sites([name for name in online if name not in self._closings])
 
     def close_sites(self, actors: Collection[str]) -> None:
         """Let these actors write their elements, however long that takes, and keep their failures.
@@ -143,7 +144,7 @@ class Ending:
         Only warn of the latter unless the run `waits`.
         """
         unwritten = list(verdict.unwritten)
-        tolerated = []
+        tolerated: list[str] = []
         for name, site in hosts.items():
             if name not in self._closings and (name in awaited or saves_elements(configs[name])):
                 text = f"{site} has not confirmed that the elements of {name} are saved"
@@ -166,7 +167,7 @@ def actors_that_only_serve_rounds(
     Such an actor saves no element, and each of its roles is a client or a class of the library.
 
     Args:
-        clients: those of the hub's roles. An aggregator on a site may have further ones.
+        clients: the clients of the hub's roles. An aggregator on a site may have further ones.
     """
     clients = set(clients).union(*(config["relationships"].get(CLIENT, ()) for config in configs.values()))
     return {

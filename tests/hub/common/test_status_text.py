@@ -95,6 +95,8 @@ def test_each_failure_of_an_ending_is_shown_with_its_machine() -> None:
         f"hub: {at_hub}",
         f"south: {passed_on}",
     ]
+    as_open_run = state_and_refusals(replace(failed, hosts={}, fleet=FleetCounts(2)))
+    assert [line.partition(":")[0] for line in as_open_run[1:]] == ["w1", "w1", "hub", "w2"]
 
 
 def running(server: Activity, north: Activity, paused: str = "") -> tuple[Schedule, Ticket]:

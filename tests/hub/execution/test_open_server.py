@@ -12,6 +12,7 @@ import torch
 from safetensors.torch import load_file
 
 from roleml.core.actor.elements import Elements
+from roleml.core.run_methods import RunEndedError
 from roleml.hub.at_user.fetched_result import summary_lines
 from roleml.hub.at_user.schema_study import schema_from_study
 from roleml.hub.at_user.shown_notes import ShownNotes
@@ -125,7 +126,7 @@ def test_each_site_writes_its_elements_before_it_rests(tmp_path, monkeypatch):
 
 
 def test_a_site_that_cannot_write_its_element_fails_the_run(tmp_path, monkeypatch):
-    with pytest.raises(OSError, match=r"is not saved: .* free some space"):
+    with pytest.raises(RunEndedError, match=r"is not saved: .* free some space"):
         OpenSites(tmp_path, monkeypatch, keys=False).run_open(with_saved_models("write_on_full_disk"))
 
 
