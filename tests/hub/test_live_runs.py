@@ -250,6 +250,19 @@ def test_the_ending_waits_for_a_site_that_dies_and_says_so(world, tmp_path, comm
 
 
 @pytest.mark.long
+def test_a_run_ends_with_a_warning_if_a_site_stays_away_after_its_run_method(world, tmp_path):
+    roles = {"center": "Sleeper", "worker1": "Sleeper", "worker2": "Sleeper"}
+    app = Application(tmp_path / "app", roles, held=["center"])
+    number = world.submit(app.file)
+    world.seen(number, lambda view: view.awaited_runs == ["center/role"] and len(app.traces("began")) == 3)
+    world.end("pi2")
+    app.release("center")
+    stored_run(world, number)
+    outcome = (world.result(number) / "outcome.json").read_text()
+    assert "pi2 is away, so it cannot tell whether a handler of worker2 has failed" in outcome
+
+
+@pytest.mark.long
 def test_the_ending_waits_for_a_site_until_the_hub_gives_it_up(world, tmp_path):
     roles = {"center": "Sleeper", "worker1": "Sleeper", "worker2": "Sleeper"}
     app = Application(tmp_path / "app", roles, held=["center"], fleet={"at_least": 1, "wait_s": 20})

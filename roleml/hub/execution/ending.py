@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from typing import Any
@@ -26,6 +27,8 @@ logger = logging.getLogger("roleml.hub")
 
 #: The steps are repeated if a site leaves while it writes, or is given up. A site may fail there each time.
 MOST_ATTEMPTS = 3
+#: The time for an absent site to return. Without a limit, a site that is switched off would block the hub.
+MOST_ABSENCE_S = 60.0
 
 
 class Ending:
@@ -51,6 +54,8 @@ class Ending:
         self._silent: set[str] = set()
         self._closings: dict[str, Closing] = {}
         self._has_closed = False
+        #: by awaited actor: the time of the first of the looks that it has missed in a row
+        self._absent_since_s: dict[str, float] = {}
 
     def end(
         self,
@@ -69,14 +74,26 @@ class Ending:
             on_sites: returns the actors on sites that may be there.
             close: gets those that are there, and calls `close_sites`. It may send further requests meanwhile.
             timeout_s: the time after which a silent site counts as absent.
-            awaited: returns the site of each actor for whose return the ending waits.
+            awaited: returns the site of each actor for whose return the ending waits, for `MOST_ABSENCE_S`.
         """
+
+        def due() -> dict[str, str]:
+            """Return the site of each actor that has yet to close, and for which there is still time."""
+            now_s = time.monotonic()
+            return {
+                name: site
+                for name, site in awaited().items()
+                if name not in self._closings
+                and now_s - self._absent_since_s.get(name, now_s) < MOST_ABSENCE_S
+            }
 
         def ask(step: str, *arguments: Any) -> Mapping[str, Any]:
             if step == "look":
                 looks = self._look(on_sites(), timeout_s, *arguments)
-                due = {name: site for name, site in awaited().items() if name not in self._closings}
-                return {name: _look_at_absent(site) for name, site in due.items()} | looks
+                absent = awaited().keys() - looks.keys()
+                now_s = time.monotonic()
+                self._absent_since_s = {name: self._absent_since_s.get(name, now_s) for name in absent}
+                return {name: _look_at_absent(site) for name, site in due().items()} | looks
             closed = in_background(self._close_remaining if self._has_closed else close, self._online)
             self._has_closed = True
             here = {name: actor.close() for name, actor in self._actors.items()}
@@ -93,7 +110,7 @@ class Ending:
                 earlier_s = verdict.work_s
                 verdict = end_run(way)
                 verdict = replace(verdict, work_s=earlier_s + verdict.work_s)
-                if awaited().keys() <= self._closings.keys() and way.expects_absence == expects_absence():
+                if not due() and way.expects_absence == expects_absence():
                     break
         finally:
             self._show("")
@@ -139,16 +156,22 @@ class Ending:
         *,
         waits: bool,
     ) -> Verdict:
-        """Add the sites that have not closed, if they are `awaited`, or have elements to write.
+        """Add the sites that have not closed although they are there, or have elements to write.
 
-        Only warn of the latter unless the run `waits`.
+        Only warn of such a site if the run neither `waits` nor has `awaited` it. Also warn of an awaited site
+        that is away and saves nothing.
         """
         unwritten = list(verdict.unwritten)
         tolerated: list[str] = []
         for name, site in hosts.items():
-            if name not in self._closings and (name in awaited or saves_elements(configs[name])):
+            if name in self._closings:
+                continue
+            is_there = name in awaited and name not in self._absent_since_s
+            if is_there or saves_elements(configs[name]):
                 text = f"{site} has not confirmed that the elements of {name} are saved"
                 (unwritten if waits or name in awaited else tolerated).append(text)
+            elif name in awaited:
+                tolerated.append(f"{site} is away, so it cannot tell whether a handler of {name} has failed")
         warn_of_failures(tolerated)
         return replace(verdict, unwritten=unwritten)
 
