@@ -15,9 +15,8 @@ from roleml.library.data.common.strings import key_of, name_of
 from roleml.library.data.tables.cells import SAMPLE_SIZE, parse_floats
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Grid
-from roleml.library.data.tables.values import UNKNOWN, parse_date, parse_iso_dates, parse_number
+from roleml.library.data.tables.values import DATE_ORDERS, UNKNOWN, parse_date, parse_dates, parse_number
 
-DATE_ORDERS = ("day-first", "month-first")
 #: One unusual cell sends so many cells the slow way.
 _CELLS_AT_ONCE = 512
 _LEAST_UNIX_TIME = 1e8
@@ -112,9 +111,11 @@ class TimeParser:
         return LogTimes.joined([self._parse(cells[start : start + _CELLS_AT_ONCE]) for start in starts])
 
     def _parse(self, cells: list[str]) -> LogTimes:
-        plain = parse_iso_dates(cells) if self._are_dates else parse_floats(cells)
-        if plain is not None:
-            return LogTimes(np.array([plain, plain]), np.zeros(len(cells), bool), bool(self._are_dates))
+        if self._are_dates:
+            if (dates := parse_dates(cells)) is not None:
+                return LogTimes(dates.by_order, np.zeros(len(cells), bool), True)
+        elif (plain := parse_floats(cells)) is not None:
+            return LogTimes(np.array([plain, plain]), np.zeros(len(cells), bool), False)
         by_order = np.array(list(map(self._parse_cell, cells))).T
         is_present = np.array([cell.lower() not in self._missing for cell in cells])
         return LogTimes(by_order, is_present & np.isnan(by_order).all(axis=0), bool(self._are_dates))

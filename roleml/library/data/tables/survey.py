@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any
 
@@ -24,12 +24,13 @@ from roleml.library.data.tables.cells import (
 from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.valid_ranges import range_of
 from roleml.library.data.tables.values import (
+    DATE_ORDERS,
     UNKNOWN,
     Percent,
     TypedNumber,
     may_be_value,
     parse_date,
-    parse_iso_dates,
+    parse_dates,
     parse_number,
     utc_offset_minutes,
 )
@@ -42,7 +43,7 @@ Style = dict[str, str]
 MAX_CATEGORIES = 1000
 #: units that change the value, so 5% and 5 cannot stand in one column
 _SCALING_UNITS = {"%", "k", "K", "M", "Mio", "bn", "$k", "$K", "$M", "$bn"}
-_STYLES = {"number": (".", ","), "date": ("day-first", "month-first")}
+_STYLES = {"number": (".", ","), "date": DATE_ORDERS}
 _OPTIONS = {"number": "decimal", "date": "dates"}
 #: a season such as 2019-20, among which 2010-11 is not a month
 _SEASON = re.compile(r"\d{4}[-/]\d\d")
@@ -141,13 +142,15 @@ class ColumnSurvey:
             at: cell for at, cell in enumerate(cells.words) if cell.lower() not in self.missing_markers
         }
         counts = cells.counts()
-        if (
-            len(present) > MAX_CATEGORIES
-            and not self.words
-            and parse_iso_dates(list(present.values())) is not None
-        ):
+        words = list(present.values())
+        if not self.words and (dates := parse_dates(words)) is not None:
             self.counts["date"] += sum(map(counts.__getitem__, present))
-        elif len(self.words) > MAX_CATEGORIES and not any(map(may_be_value, present.values())):
+            day_first, month_first = dates.by_order
+            is_ambiguous = abs(day_first - month_first) > 0
+            # the first cell of each sort tells all that the others would
+            for is_of_sort in (day_first != 0, np.isnan(day_first), np.isnan(month_first), is_ambiguous):
+                self._classify(words[np.argmax(is_of_sort)])
+        elif len(self.words) > MAX_CATEGORIES and not any(map(may_be_value, words)):
             self.counts["word"] += sum(map(counts.__getitem__, present))
         else:
             for at, cell in present.items():
@@ -312,11 +315,12 @@ class ColumnSurvey:
         places = [at for at, cell in enumerate(cells.words) if cell.lower() not in self.missing_markers]
         result = np.full(len(cells.words), np.nan)
         words = [cells.words[at] for at in places]
-        if kind == "date":
-            dates = parse_iso_dates(words)
-            if dates is not None:
-                result[places] = dates
-                return result
+        if kind == "date" and (dates := parse_dates(words)) is not None:
+            preferred, other = dates.by_order[::-1] if self._style == DATE_ORDERS[1] else dates.by_order
+            result[places] = times = np.where(np.isnan(preferred), other, preferred)
+            if any(dates.offsets):
+                self._record_utc_offsets(dates.offsets, times.tolist())
+            return result
         values = [self._parse_cell(kind, cell) for cell in words]
         if self.has_range:
             values = [np.nan if value is None else value for value in values]
@@ -330,11 +334,11 @@ class ColumnSurvey:
             )
         result[places] = values
         if kind == "date":
-            self._record_utc_offsets(words, result[places].tolist())
+            self._record_utc_offsets(map(utc_offset_minutes, words), result[places].tolist())
         return result
 
-    def _record_utc_offsets(self, cells: Sequence[str], times: Sequence[float]) -> None:
-        for offset, time in zip(map(utc_offset_minutes, cells), times, strict=True):
+    def _record_utc_offsets(self, offsets: Iterable[int], times: Sequence[float]) -> None:
+        for offset, time in zip(offsets, times, strict=True):
             if offset:
                 self.utc_offsets[offset] = max(time, self.utc_offsets.get(offset, time))
 

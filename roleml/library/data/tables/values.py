@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import re
 import unicodedata
 from collections.abc import Sequence
 from datetime import date
+from functools import lru_cache
+from itertools import chain
+from typing import NamedTuple
 
 import numpy as np
 
@@ -27,11 +31,18 @@ _DIGITS = {
     sign: re.compile(rf"(\d*|[1-9]\d{{0,2}}(?:[{other}'’ ]\d{{2,3}})*[{other}'’ ]\d{{3}})(?:[{sign}](\d*))?")
     for sign, other in (".,", ",.")
 }
+DATE_ORDERS = ("day-first", "month-first")
+#: The groups are the day, the hour with the minute, the second, `am` or `pm`, and the offset from UTC.
 _DATE = re.compile(
-    r"(\d{1,4}|[a-z]{3,9})([-/. ]) ?(\d{1,2}|[a-z]{3,9})[-/., ] ?(\d{1,4})"
-    r"(?:(?:t|,? )(\d\d?):(\d\d)(?::(\d\d(?:\.\d+)?))? ?([ap]m)? ?(?:z|utc|([-+])(\d\d):?(\d\d)?)?)?"
+    r"((?:\d{1,4}|[a-z]{3,9})[-/. ] ?(?:\d{1,2}|[a-z]{3,9})[-/., ] ?\d{1,4})"
+    r"(?:(?:t|,? )(\d\d?:\d\d)(?::(\d\d(?:\.\d+)?))? ?([ap]m)? ?(?:z|utc|([-+]\d\d:?(?:\d\d)?))?)?"
 )
+#: a line with a date, unless it may also be a number with a unit, as `12 mar/24` is
+_DATE_LINE = re.compile(rf"^(?!\d++[-.]? [a-z]+/){_DATE.pattern}$", re.MULTILINE)
+_DAY_FIELD = re.compile(r"\d+|[a-z]+")
 _MONTHS = "january february march april may june july august september october november december".split()
+_MONTH_NUMBERS = {name[:end]: number for number, name in enumerate(_MONTHS, 1) for end in range(3, 10)}
+_EPOCH = date(1970, 1, 1).toordinal()
 #: a month of a year, such as 2021-03, 03/2021 or March 2021
 _MONTH = re.compile(r"((?:1[89]|2[01])\d\d)[-/](\d\d)|(\d\d?/|[a-z]{3,9}[- ])((?:1[89]|2[01])\d\d)")
 _ISO_DATE = re.compile(r"[1-9]\d{3}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?Z?)?", re.ASCII)
@@ -51,6 +62,15 @@ class Percent(TypedNumber):
     """A typed number that a spreadsheet shows as a percentage: 0.82 for 82%."""
 
     __slots__ = ()
+
+
+class Dates(NamedTuple):
+    """The values of many cells with dates."""
+
+    #: a row of days since 1970 for each of the `DATE_ORDERS`, with NaN where a date does not exist in it
+    by_order: Array
+    #: each cell's `utc_offset_minutes`
+    offsets: list[int]
 
 
 def parse_number(cell: str) -> tuple[dict[str, float], str]:
@@ -91,46 +111,42 @@ def parse_date(cell: str) -> dict[str, float]:
     month = _MONTH.fullmatch(cell.lower())
     if month:
         first = _days_since_1970(month[1] or month[4], month[2] or month[3][:-1], "1")
-        if first is None:
-            return {}
-        return dict.fromkeys(("day-first", "month-first"), float(first))
+        return {} if math.isnan(first) else dict.fromkeys(DATE_ORDERS, first)
     match = _DATE.fullmatch(cell.lower())
     if not match:
         return {}
-    a, separator, b, c, hour, minute, second, am_or_pm, zone, zone_hours, zone_minutes = match.groups("")
-    orders = [(c, b, a), (c, a, b)]
-    if a.isdecimal() and len(a) == 4:
-        orders = [(a, b, c)] * 2
-    elif a.isalpha():
-        orders = [(c, a, b)] * 2
-    elif b.isalpha() or separator == ".":
-        orders = [(c, b, a)] * 2
-    if am_or_pm:
-        hours = int(hour) % 12 + 12 * (am_or_pm == "pm")
-    else:
-        hours = int(hour or 0)
-    offset = _offset_minutes(zone, zone_hours, zone_minutes)
-    time = ((hours * 60 + int(minute or 0) - offset) * 60 + float(second or 0)) / 86400
-    days = {"day-first": _days_since_1970(*orders[0]), "month-first": _days_since_1970(*orders[1])}
-    return {order: day + time for order, day in days.items() if day is not None}
+    day, clock, second, am_or_pm, offset = match.groups()
+    time = ((_clock_minutes(clock, am_or_pm) - _offset_minutes(offset)) * 60 + float(second or 0)) / 86400
+    by_order = zip(DATE_ORDERS, _days_by_order(day), strict=True)
+    return {order: days + time for order, days in by_order if not math.isnan(days)}
 
 
-def utc_offset_minutes(cell: str) -> int:
-    """Return the offset that `parse_date` removes from a time, such as -480 for `-08:00`, or 0."""
-    match = _DATE.fullmatch(cell.lower())
-    return _offset_minutes(*match.groups("")[-3:]) if match else 0
+def parse_dates(cells: Sequence[str]) -> Dates | None:
+    """Return what `parse_date` gives for each cell, much faster. Return None unless all are full dates.
 
-
-def _offset_minutes(sign: str, hours: str, minutes: str) -> int:
-    offset = int(hours or 0) * 60 + int(minutes or 0)
-    return -offset if sign == "-" else offset
-
-
-def parse_iso_dates(cells: Sequence[str]) -> Array | None:
-    """Parse ISO 8601 dates in UTC to days since 1970, all at once.
-
-    Return None if any cell has another form.
+    The times of a log all differ, but they have few different days and minutes, whose values are cached.
     """
+    if not cells or not _DATE.fullmatch(cells[0].lower()):
+        return None
+    if (iso := _parse_iso_dates(cells)) is not None:
+        return Dates(np.array([iso, iso]), [0] * len(cells))
+    text = "\n".join(cells).lower()
+    # the groups of all lines in one list, each line's after the text before it; `findall` is slower
+    parts = _DATE_LINE.split(text)
+    days, clocks, seconds, am_or_pm, zones = (parts[group::6] for group in range(1, 6))
+    if not len(cells) == len(days) == text.count("\n") + 1:
+        return None
+    by_order = np.fromiter(chain.from_iterable(map(_days_by_order, days)), float).reshape(-1, 2).T
+    if np.isnan(by_order).all(axis=0).any():
+        return None
+    offsets = list(map(_offset_minutes, zones))
+    minutes = np.fromiter(map(_clock_minutes, clocks, am_or_pm, strict=True), float) - offsets
+    times = (minutes * 60 + [float(second or 0) for second in seconds]) / 86400
+    return Dates(by_order + times, offsets)
+
+
+def _parse_iso_dates(cells: Sequence[str]) -> Array | None:
+    """Let NumPy parse ISO 8601 dates in UTC, which is faster still. Return None for any other cell."""
     if not all(map(_ISO_DATE.fullmatch, cells)):
         return None
     try:
@@ -141,6 +157,12 @@ def parse_iso_dates(cells: Sequence[str]) -> Array | None:
     return np.asarray(minutes // 1440 + (minutes % 1440 * 60 + seconds) / 86400)
 
 
+def utc_offset_minutes(cell: str) -> int:
+    """Return the offset that `parse_date` removes from a time, such as -480 for `-08:00`, or 0."""
+    match = _DATE.fullmatch(cell.lower())
+    return _offset_minutes(match[5]) if match else 0
+
+
 def is_number_or_date(cell: str) -> bool:
     """Return True if a cell is a number or a full date.
 
@@ -149,13 +171,46 @@ def is_number_or_date(cell: str) -> bool:
     return bool(parse_number(cell)[0] or (parse_date(cell) and not _MONTH.fullmatch(cell.lower())))
 
 
-def _days_since_1970(year: str, month: str, day: str) -> int | None:
-    """Return the days since 1970, or None for an invalid date.
+@lru_cache(1 << 15)
+def _days_by_order(day: str) -> tuple[float, float]:
+    """Return the days since 1970 of a lower-case date without a time, or NaN, in both `DATE_ORDERS`."""
+    a, b, c = _DAY_FIELD.findall(day)
+    if a.isdecimal() and len(a) == 4:
+        days = _days_since_1970(a, b, c)
+    elif a.isalpha():
+        days = _days_since_1970(c, a, b)
+    elif b.isalpha() or day[len(a)] == ".":
+        days = _days_since_1970(c, b, a)
+    else:
+        return _days_since_1970(c, b, a), _days_since_1970(c, a, b)
+    return days, days
+
+
+@lru_cache(1 << 12)
+def _clock_minutes(clock: str | None, am_or_pm: str | None) -> int:
+    """Return the minutes since midnight of a time such as `8:30`, or 0 without one."""
+    hours, minutes = map(int, (clock or "0:00").split(":"))
+    if am_or_pm:
+        hours = hours % 12 + 12 * (am_or_pm == "pm")
+    return hours * 60 + minutes
+
+
+@lru_cache
+def _offset_minutes(offset: str | None) -> int:
+    """Return the minutes of an offset such as `-08:00`, `+0530` or `+01`, or 0 without one."""
+    if offset is None:
+        return 0
+    minutes = int(offset[1:3]) * 60 + int(offset[3:].removeprefix(":") or 0)
+    return -minutes if offset.startswith("-") else minutes
+
+
+def _days_since_1970(year: str, month: str, day: str) -> float:
+    """Return the days since 1970, or NaN for an invalid date.
 
     `month` is a number or a lower-case English name, and `year` has two or four digits.
     """
     if len(year) not in (2, 4):
-        return None
+        return math.nan
     # as in Excel
     if len(year) == 4:
         century = 0
@@ -163,8 +218,8 @@ def _days_since_1970(year: str, month: str, day: str) -> int | None:
         century = 2000
     else:
         century = 1900
-    month_number = next((number for number, name in enumerate(_MONTHS, 1) if name.startswith(month)), None)
     try:
-        return (date(century + int(year), month_number or int(month), int(day)) - date(1970, 1, 1)).days
+        month_number = _MONTH_NUMBERS.get(month) or int(month)
+        return float(date(century + int(year), month_number, int(day)).toordinal() - _EPOCH)
     except ValueError:
-        return None
+        return math.nan
