@@ -15,11 +15,17 @@ import openpyxl
 import pandas as pd
 import pyarrow as pa
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 from PIL import Image
 
 from roleml import federated
 from roleml.cli.main import main
+from roleml.library.data.common.options import ReadOptions
 from roleml.library.data.data import read
+from roleml.library.data.tables.cells import Cells, parse_column
+from roleml.library.data.tables.formats import as_cell, grid_of
+from roleml.library.data.tables.values import UNKNOWN
 from roleml.shared.printable import join_values, write_rows
 from roleml.shared.usage import CommandError
 
@@ -56,6 +62,42 @@ def test_typed_numbers_keep_their_value_beside_decimal_commas(size: int) -> None
     assert values(pa.table({"x": [Decimal(str(each)) for each in numbers]}), decimal=",") == numbers
 
 
+@pytest.mark.parametrize(
+    "column",
+    [
+        [at / 7 for at in range(-20, 20)],
+        [None, 1e-300, -1e-20, 1e22, 2**53 + 1, -0.0, *(at * 1.125 for at in range(34))],
+        [float("nan"), float("inf"), *(at + 0.5 for at in range(38))],
+        [None] * 25 + list(range(15)),
+    ],
+)
+def test_json_lines_have_the_numbers_that_pandas_reads(column: list[float | None]) -> None:
+    rows = [{"x": x, "in": {"x": x}} if at % 3 else {"x": x, "in.x": x} for at, x in enumerate(column)]
+    Path("t.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    expected = pd.json_normalize(rows).replace(np.inf, np.nan)
+    for name in ("x", "in.x"):
+        np.testing.assert_array_equal(values("t.jsonl", name), expected[name].to_numpy(float))
+
+
+@given(
+    st.lists(st.none() | st.integers() | st.floats(allow_nan=False, allow_infinity=False), min_size=15),
+    st.sampled_from([None, -0.0, float("nan"), -float("inf"), 10**400, True, "1"]),
+)
+def test_python_numbers_are_parsed_as_their_cells_would_be(numbers: list[float | None], odd: object) -> None:
+    column = [*numbers, odd]
+    [(_, [cells])] = grid_of([{"x": x} for x in column], ReadOptions()).chunks()
+    parsed, expected = parse_column(cells, UNKNOWN), Cells(list(map(as_cell, column))).parsed()
+    assert list(cells) == list(map(as_cell, column))
+    np.testing.assert_equal(tuple(parsed), tuple(expected))
+
+
+def test_python_numbers_and_keys_have_the_names_of_their_values() -> None:
+    column = [1, 1.0, True, -0.0, 0.5, 1e16, 10**30, "1"]
+    names = ["1", "1", "true", "0", "0.5", "1" + "0" * 16, "1" + "0" * 30, "1"]
+    assert values([{7: x} for x in column], "7", types={"7": "category"}) == names
+    assert values([{7: 1}, {"7": 2}], "7") == [1, 2]
+
+
 def test_a_text_differs_from_the_typed_number_that_looks_like_it() -> None:
     assert values({"x": ["2.111", 2.111, "2,5"]}) == [2111, 2.111, 2.5]
 
@@ -65,8 +107,8 @@ def test_the_index_of_pandas_is_not_guessed_but_can_be_named(index) -> None:
     frame = pd.DataFrame({"dose": np.arange(20) / 3, "sick": ["a", "b"] * 10}, index)
     frame.to_parquet("t.parquet")
     frame.reset_index(drop=True).set_axis([0, 1] * 10).to_csv("t.csv")
-    for given in ("t.parquet", pa.Table.from_pandas(frame), "t.csv", pd.read_csv("t.csv")):
-        source = read(given).source
+    for table in ("t.parquet", pa.Table.from_pandas(frame), "t.csv", pd.read_csv("t.csv")):
+        source = read(table).source
         assert (source.target, source.inputs) == (["sick"], ["dose"])
     assert len(read("t.parquet", by=frame.index.name or "__index_level_0__").clients) == 2
 

@@ -8,11 +8,12 @@ import pickle
 import re
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from decimal import Decimal
 from functools import partial
 from itertools import compress, islice, repeat, takewhile
 from pathlib import Path
+from types import NoneType
 from typing import Any
 from urllib.parse import unquote
 
@@ -22,6 +23,7 @@ from roleml.library.data.common.options import ReadOptions, columns_named, liste
 from roleml.library.data.common.progress import Progress
 from roleml.library.data.common.reader_tools import Array, SpooledArray, extra
 from roleml.library.data.common.strings import key_of, name_of, some
+from roleml.library.data.tables.cells import FEW_DISTINCT, SAMPLE_SIZE, Cells, Numbers
 from roleml.library.data.tables.delimited import read_delimited
 from roleml.library.data.tables.file_ends import Tail, open_text
 from roleml.library.data.tables.grid import (
@@ -126,8 +128,36 @@ def as_cell(value: Any) -> str:
     return name_of(value).strip()
 
 
+class _NumberCells(Cells):
+    """Python's finite numbers, with None for missing ones. They become strings only on demand."""
+
+    def __init__(self, values: Sequence[float | None], floats: Array) -> None:
+        super().__init__()
+        self._values = values
+        self._floats = floats
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def strings(self) -> Sequence[str]:
+        if not self._strings:
+            cells = {value: as_cell(value) for value in set(self._values)}
+            self._strings = list(map(cells.__getitem__, self._values))
+        return self._strings
+
+    def sample(self) -> Sequence[str]:
+        return list(map(as_cell, self._values[:: max(1, len(self) // SAMPLE_SIZE)]))
+
+    def _parse_numbers(self, missing_markers: frozenset[str]) -> Numbers | None:
+        sample = list(dict.fromkeys(self.sample()))
+        if len(sample) <= FEW_DISTINCT:
+            return None
+        one_of_each = {value is None: value for value in self._values}.values()
+        return Numbers(self._floats, "", [*map(as_cell, one_of_each), *sample])
+
+
 def _column_cells(values: Any) -> Any:
-    """Return the values of a column as an array if they are numbers or vectors, or else as strings."""
+    """Return the values of a column as an array if they are numbers or vectors, or else as cells."""
     if "dictionary<" in str(getattr(values, "type", None) or getattr(values, "dtype", "")):
         # Arrow's conversion to NumPy gives a category to each missing value.
         if hasattr(values, "to_pylist"):
@@ -140,6 +170,11 @@ def _column_cells(values: Any) -> Any:
             return values
         if values.dtype.kind == "m":  # durations
             return values / np.timedelta64(1, "s")
+    if {*map(type, values)} <= {int, float, NoneType}:
+        with suppress(OverflowError):  # an int may be too large for a float
+            floats = np.array(values, float) + 0.0  # the cell of -0.0 is "0"
+            if all(values[at] is None for at in np.flatnonzero(~np.isfinite(floats))):
+                return _NumberCells(values, floats)
     vectors = _stack_vectors(values)
     if vectors is None:
         return list(map(as_cell, values))
@@ -161,9 +196,12 @@ def _stack_vectors(values: Any) -> Array | None:
             return np.nan
         return value
 
-    present = [not isinstance(value, float | None) for value in values]  # pandas has NaN for a missing list
-    if not any(present) or not isinstance(values[present.index(True)], list | np.ndarray):
+    gaps = (float, NoneType)  # pandas has NaN for a missing list
+    if not isinstance(
+        next((value for value in values if not isinstance(value, gaps)), None), list | np.ndarray
+    ):
         return None
+    present = [not isinstance(value, gaps) for value in values]
     try:
         vectors = np.array([to_nested_lists(value) for value in compress(values, present)])
     except ValueError:  # lists of different lengths
@@ -178,7 +216,7 @@ def _stack_vectors(values: Any) -> Array | None:
 def _number_chunks(blocks: Iterable[Sequence[Any]]) -> Iterator[Chunk]:
     """Yield `(row numbers, columns)` for each non-empty block of columns, counting rows from 1.
 
-    Each column becomes a numeric array or a list of strings.
+    Each column becomes a numeric array, `Cells`, or a list of strings.
     """
     line = 1
     for columns in blocks:
@@ -340,7 +378,7 @@ def _read_records(name: str, records: Callable[[], Records], known: Iterable[str
     """
     keys = dict.fromkeys(known)
     for rows, (_, record) in enumerate(records(), 1):
-        keys |= dict.fromkeys(flatten_record(record))
+        keys |= flatten_record(record)
         if rows % 1000 == 1:
             check_size(name, rows, len(keys), "at least ")
     names = list(keys)

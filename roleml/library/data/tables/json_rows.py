@@ -5,19 +5,23 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import closing
+from types import NoneType
 from typing import Any
 
 from roleml.library.data.tables.text_file import TextFile
 
 #: the number of each row, and its values by column
 Records = Iterator[tuple[int, Mapping[str, Any]]]
+_FLAT_TYPES = frozenset((str, int, float, bool, list, NoneType))
 
 
-def flatten_record(record: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+def flatten_record(record: Mapping[str, Any], prefix: str = "") -> Mapping[str, Any]:
     """Flatten nested dicts: `{"address": {"city": 1}}` gives `{"address.city": 1}`.
 
     Each key gets `prefix`.
     """
+    if not prefix and _FLAT_TYPES.issuperset(map(type, record.values())) and {*map(type, record)} == {str}:
+        return record
     columns: dict[str, Any] = {}
     for key, value in record.items():
         if isinstance(value, dict):
