@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.actor import rng_state
+from roleml.library.data.builtin.digit_files import read_digits, read_mnist
 from roleml.library.data.builtin.mnist import read_parts
 from roleml.library.data.common.folder_layout import PART_NAMES, PlacedFile, detect_splits, folders_in
 from roleml.library.data.common.held_out_clients import (
@@ -406,11 +407,9 @@ def _load_as_object(path: Path, name: str) -> Any:
     """
     if not exists(path):
         if name in _BUILT_IN:
-            from roleml.library.data.builtin.digits import DigitsDataset, MNIST5kDataset
-
             if name == "digits":
-                return DigitsDataset.read()
-            x, y = MNIST5kDataset.read()
+                return read_digits()
+            x, y = read_mnist()
             return x.reshape(-1, 1, 28, 28), y
         missing = FileNotFoundError(f"there is no folder or file {path}{_missing_data_hint(path, name)}")
         if not re.fullmatch(r"\w+(\.\w+)+", name) or suffix_of(path) in (*FORMATS, ".npz", ".zip", ".xls"):
