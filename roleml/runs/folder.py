@@ -23,6 +23,7 @@ __all__ = [
     "PREDICTOR",
     "RUN",
     "RUNS",
+    "SCORE_CACHE",
     "SITE_RECORD",
     "TRACKERS",
     "file_name",
@@ -54,6 +55,8 @@ OUTCOME = "outcome.json"
 NOTES = "notes.json"
 #: the report
 PAGE = "report.html"
+#: the scores for lists and comparisons: see `score_cache.py`
+SCORE_CACHE = "score-cache.jsonl"
 #: the console output of a run in a sweep
 LOG = "run.log"
 #: the records of all runs, in the folders of a hub and of a site
@@ -72,6 +75,7 @@ _ROLEML_FILES = (
     KNOWN_ROWS,
     NOTES,
     PAGE,
+    SCORE_CACHE,
     LOG,
     "record.csv",
     "logs.jsonl",

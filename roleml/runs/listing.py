@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 
 from roleml.runs.compare.comparison import Group, columns_as_options, comparable_configs
 from roleml.runs.compare.differences import MISSING, differences, setting_title
-from roleml.runs.compare.recorded_run import read_run
+from roleml.runs.compare.recorded_run import RecordedRun, read_run
 from roleml.runs.compare.table import align_columns
 from roleml.runs.compare.versions import align_versions
 from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places
 from roleml.runs.reading.scores import HIDDEN, is_hidden
-from roleml.runs.run import Run
+from roleml.runs.run import Run, may_have_old_losses
+from roleml.runs.score_cache import Part, read_cache, stamp_of, write_cache
 from roleml.shared.paths import exists
 from roleml.shared.printable import LONGEST_NAME, LONGEST_TITLE, printable, shortened
 from roleml.shared.usage import CommandError
@@ -27,7 +29,7 @@ def table(runs: Sequence[Run]) -> str:
     rows = [["id", "folder", "state", "rounds", "best score", settings_title]]
     times = ["simulated time"]
     for run, differs in zip(runs, settings, strict=True):
-        rounds, best, simulated = _progress_cells(run)
+        rounds, best, simulated = read_cache(run, Part.LIST_CELLS) or _read_progress_cells(run)
         rows.append([run.id, str(shown_path(run.folder)), run.state, rounds, best, differs])
         times.append(simulated if run.is_virtual else "")
     if any(run.is_virtual for run in runs):
@@ -40,13 +42,29 @@ def table(runs: Sequence[Run]) -> str:
     return lines
 
 
-def _progress_cells(run: Run) -> tuple[str, str, str]:
-    """Return three table cells for a run: the rounds done, its best score, and its simulated time."""
+def cache_scores(run: Run) -> None:
+    """Store what lists and comparisons need of an ended run. If that fails, they only take longer."""
+    if run.state == "running" or may_have_old_losses(run):  # each reader converts such losses
+        return
+    with suppress(OSError, CommandError, OverflowError):  # a result may be an int beyond all floats
+        stamp = stamp_of(run)
+        recorded = read_run(run.folder)
+        write_cache(
+            run, stamp, {Part.LIST_CELLS: _progress_cells(recorded), Part.CURVES: recorded.to_plain()}
+        )
+
+
+def _read_progress_cells(run: Run) -> tuple[str, str, str]:
     try:
         recorded = read_run(run.folder)
     except CommandError:
         return "", "the record cannot be read", "unknown"
-    if exists(run.folder / "statistics.json"):
+    return _progress_cells(recorded)
+
+
+def _progress_cells(recorded: RecordedRun) -> tuple[str, str, str]:
+    """Return three table cells for a run: the rounds done, its best score, and its simulated time."""
+    if exists(recorded.folder / "statistics.json"):
         return "", "(a statistics run)", recorded.simulated
     steps = [step for name in recorded.main for step in recorded.curves[name]]
     metric = recorded.ranking_metric()

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Any
 
-from roleml.library.caveats import Caveat
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.recorder.entries import (
     CHOSEN_STEP,
     OF_THE_WORK,
@@ -17,15 +18,16 @@ from roleml.library.recorder.entries import (
 from roleml.library.rounds.metrics import MODES, OWN, Mode, for_model, mode_of
 from roleml.library.rounds.results.stopping import Goal
 from roleml.runs.finding import find_folder, runs_in
-from roleml.runs.folder import CONFIG, OUTCOME
+from roleml.runs.folder import CONFIG, OUTCOME, SCORE_CACHE
 from roleml.runs.natural_order import in_order
 from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.reading.curves import Curves
 from roleml.runs.reading.reader import Reader
 from roleml.runs.reading.scores import is_series_entry
 from roleml.runs.run import Run
+from roleml.runs.score_cache import Part, read_cache
 from roleml.runs.settings import settings
-from roleml.shared.paths import is_dir
+from roleml.shared.paths import exists, is_dir
 from roleml.shared.printable import LONGEST_NAME
 from roleml.shared.usage import CommandError
 
@@ -58,6 +60,29 @@ class RecordedRun:
     simulated: str = ""
     #: True if the record says that the clients have personal models
     has_personal_models: bool = False
+
+    def to_plain(self) -> dict[str, Any]:
+        """Return the fields that `run` does not have, with only the types of JSON."""
+        plain = {name: value for name, value in vars(self).items() if name not in ("folder", "config", "run")}
+        distinct = {id(curve): curve for curve in self.curves.values()}  # most curves have two names
+        places = {key: at for at, key in enumerate(distinct)}
+        return plain | {
+            "points": [(list(curve), list(curve.values())) for curve in distinct.values()],
+            "curves": {name: places[id(curve)] for name, curve in self.curves.items()},
+            "caveats": list(map(astuple, self.caveats)),
+        }
+
+    @staticmethod
+    def of_plain(run: Run, plain: Mapping[str, Any]) -> RecordedRun:
+        """Return the run for which `to_plain` has given `plain`."""
+        fields = dict(plain)
+        distinct = [dict(zip(steps, values, strict=True)) for steps, values in fields.pop("points")]
+        fields["curves"] = {name: distinct[at] for name, at in plain["curves"].items()}
+        fields["caveats"] = [
+            Caveat(CaveatKind(kind), tuple(names), tuple(sites), may_be_forgotten)
+            for kind, names, sites, may_be_forgotten in plain["caveats"]
+        ]
+        return RecordedRun(run.folder, run.settings, run=run, **fields)
 
     @property
     def fault(self) -> str | None:
@@ -156,6 +181,15 @@ def find_runs(paths: Iterable[Path]) -> list[Path]:
 
 def read_run(folder: Path) -> RecordedRun:
     """Read a run's metadata and metric curves from its folder. Raises CommandError if a file is damaged."""
+    with suppress(OSError):  # the reader explains it
+        if exists(folder / SCORE_CACHE):
+            run = Run.read(folder)
+            if (plain := read_cache(run, Part.CURVES)) is not None:
+                return RecordedRun.of_plain(run, plain)
+    return _read_record(folder)
+
+
+def _read_record(folder: Path) -> RecordedRun:
     try:
         stored = Reader(folder, for_comparison=True).read()
     except (OSError, ValueError) as error:

@@ -7,10 +7,12 @@ from that step on. A mean of both would belong to no model.
 from __future__ import annotations
 
 import math
+from array import array
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from functools import partial
+from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import CHOSEN_STEP, PARTICIPANTS, SECONDS, STEPS, Entry, leading_role
@@ -43,15 +45,14 @@ class _Bin:
 class _Line:
     """Values by step. If there are too many steps, neighbours share a bin."""
 
-    def __init__(self, *, exact: bool) -> None:
-        """Start an empty line, in which each step has its own bin. With `exact`, that never changes."""
-        self._exact = exact
+    def __init__(self) -> None:
+        """Start an empty line, in which each step has its own bin."""
         self.bins: dict[float, _Bin] = {}
         self._width = 0.0
 
     def add(self, new: _Bin) -> None:
         """Merge points into the bin of their step. If that makes too many bins, double the bins' width."""
-        step = new.steps if self._exact else new.steps / new.number  # a whole step stays an integer
+        step = new.steps / new.number
         old = self.bins.setdefault(step // self._width if self._width else step, new)
         if old is not new:
             old.number += new.number
@@ -59,7 +60,7 @@ class _Line:
             old.total += new.total
             old.low = min(old.low, new.low)
             old.high = max(old.high, new.high)
-        elif len(self.bins) > MOST_POINTS and not self._exact:
+        elif len(self.bins) > MOST_POINTS:
             self._width = 2 * (self._width or (max(self.bins) - min(self.bins)) / MOST_POINTS or 1.0)
             bins = self.bins
             self.bins = {}
@@ -85,16 +86,12 @@ class _Line:
 
 
 class Values:
-    """A collector of the values for one curve."""
+    """A collector of the values for one curve of a chart. Its memory is limited."""
 
-    def __init__(self, *, exact: bool = False) -> None:
-        """Start collecting the values of one metric. With `exact`, steps and actors are never merged."""
-        self._exact = exact
+    def __init__(self) -> None:
         self._last_steps: dict[str, float] = {}
-        #: with `exact`, each actor's steps with a value that is not finite
-        self._diverged: defaultdict[str, list[float]] = defaultdict(list)
         #: by actor, or one for all under the empty name
-        self._lines: defaultdict[str, _Line] = defaultdict(partial(_Line, exact=exact))
+        self._lines: defaultdict[str, _Line] = defaultdict(_Line)
         self._last = math.nan
         self._left_out = 0
         #: true if an actor has logged more than one value
@@ -111,15 +108,13 @@ class Values:
                 self._drop_from(actor, step)
         self._last_steps[actor] = step
         self._last = value
-        is_averaged = len(self._last_steps) > MOST_SERIES and not self._exact
+        is_averaged = len(self._last_steps) > MOST_SERIES
         if is_averaged and "" not in self._lines:
             for name in list(self._lines):
                 for old_bin in self._lines.pop(name).bins.values():
                     self._lines[""].add(old_bin)
-        if abs(value) < (math.inf if self._exact else MOST_DRAWN):
+        if abs(value) < MOST_DRAWN:
             self._lines["" if is_averaged else actor].add(_Bin(1, step, value, value, value))
-        elif self._exact:
-            self._diverged[actor].append(step)
         else:
             self._left_out += 1
 
@@ -130,19 +125,6 @@ class Values:
     def _drop_from(self, actor: str, step: float) -> None:
         if actor in self._lines:
             self._lines[actor].drop_from(step)
-        if actor in self._diverged:
-            self._diverged[actor] = [each for each in self._diverged[actor] if each < step]
-
-    def means(self) -> Means:
-        """Return the mean of all actors' finite values at each step. The collector must be `exact`."""
-        bins = defaultdict[float, list[_Bin]](list)
-        for line in self._lines.values():
-            for step, group in line.bins.items():
-                bins[step].append(group)
-        means = {step: math.nan for steps in self._diverged.values() for step in steps}
-        for step, groups in bins.items():
-            means[step] = sum(group.total for group in groups) / sum(group.number for group in groups)
-        return dict(sorted(means.items()))
 
     def curve(self, role: str, name: str) -> Curve:
         """Return the collected values as the curve of metric `name`: a line for each actor, or their mean."""
@@ -164,14 +146,63 @@ class Values:
         return Curve(role, name, series, constant=constant, last=last, bands=bands, left_out=self._left_out)
 
 
+class _ExactValues:
+    """A collector of all values of one metric. It is compact, since each run passes through it at its end."""
+
+    def __init__(self) -> None:
+        self._last_steps: dict[str, float] = {}
+        #: each actor's ascending steps, and its value at each
+        self._lines: dict[str, tuple[list[float], array[float]]] = {}
+
+    def add(self, actor: str, step: float, value: float) -> None:
+        """Record a value of the metric that an actor has logged."""
+        if actor not in self._lines:
+            self._lines[actor] = [], array("d")
+        elif step < self._last_steps[actor]:
+            self._drop_from(actor, step)
+        self._last_steps[actor] = step
+        steps, values = self._lines[actor]
+        steps.append(step)
+        values.append(value)
+
+    def drop_after(self, actor: str, step: float) -> None:
+        """Forget an actor's values after `step`."""
+        if actor in self._lines:
+            self._drop_from(actor, math.nextafter(step, math.inf))
+
+    def _drop_from(self, actor: str, step: float) -> None:
+        steps, values = self._lines[actor]
+        end = bisect_left(steps, step)
+        del steps[end:], values[end:]
+
+    def means(self) -> Means:
+        """Return the mean of all actors' finite values at each step."""
+        totals = defaultdict[float, list[float]](list)
+        counts = Counter[float]()
+        for steps, values in self._lines.values():
+            previous = None
+            for step, value in zip(steps, values, strict=True):
+                by_actor = totals[step]
+                if math.isfinite(value):
+                    if step == previous:
+                        by_actor[-1] += value
+                    else:
+                        by_actor.append(value)
+                    counts[step] += 1
+                    previous = step
+        return {
+            step: sum(totals[step]) / counts[step] if counts[step] else math.nan for step in sorted(totals)
+        }
+
+
 class Curves:
-    """A collector of the numbers in a record. `charts` draws them, and `means` and `steps` need `exact`."""
+    """A collector of the numbers in a record. With `exact` it gives `means` and `steps`, else `charts`."""
 
     def __init__(self, *, exact: bool = True) -> None:
         """Start without any metrics. Without `exact`, the memory does not grow with the length of a run."""
         self._exact = exact
-        #: by role and metric
-        self._values: defaultdict[tuple[str, str], Values] = defaultdict(partial(Values, exact=exact))
+        #: by role and metric: `_ExactValues` with `exact`, or else `Values`
+        self._values: defaultdict[tuple[str, str], Any] = defaultdict(_ExactValues if exact else Values)
         #: the step and the numbers of the last test of a chosen model, by its source
         self._tests: dict[RoleInstanceID, tuple[float, dict[str, float]]] = {}
         #: the number of entries by role and actor
@@ -224,7 +255,7 @@ class Curves:
 
     def means(self) -> dict[tuple[str, str], Means]:
         """Return the means over the actors by role and metric. The chosen model's test is a single step."""
-        tests = defaultdict[tuple[str, str], Values](partial(Values, exact=True))
+        tests = defaultdict[tuple[str, str], _ExactValues](_ExactValues)
         for (actor, role), (step, numbers) in self._tests.items():
             for name, value in numbers.items():
                 tests[role, name].add(actor, step, value)

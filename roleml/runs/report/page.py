@@ -13,6 +13,7 @@ from typing import Any
 from roleml.library.recorder.entries import NOT_SCORES, TOTALS
 from roleml.library.recorder.logs import LOGS, LogLine
 from roleml.runs.folder import PAGE
+from roleml.runs.listing import cache_scores
 from roleml.runs.log_times import log_time
 from roleml.runs.pages.charts import curve, number, table, text
 from roleml.runs.pages.frame import POLICY, html_document, live_part
@@ -44,7 +45,8 @@ LONGEST_LOG = 500
 def write(folder: Path, file: Path | None = None) -> Path:
     """Write the HTML report of the run in `folder`, into that folder or to `file`. Return its path.
 
-    For a run of federated statistics, their HTML, JSON and CSV files are written beside it.
+    For a run of federated statistics, their HTML, JSON and CSV files are written beside it. Without `file`,
+    this also caches the scores of a run that has ended, for lists and comparisons.
 
     Raises:
         OSError, ValueError: see `Reader.read`.
@@ -58,6 +60,8 @@ def write_page(run: Run, file: Path | None = None) -> Path:
     if run.statistics:
         replace(run.statistics, folder=page.parent).write()
     replace_text(page, html(run))
+    if file is None and run.description is not None:
+        cache_scores(run.description)
     return page
 
 
