@@ -1,0 +1,172 @@
+"""The CPU time of everyday commands, each beside a baseline that does similar work.
+
+    python -m benchmarks.waits [--quick] [--only NAME]
+
+Each command runs in a new process with one thread, and its imports count. A command and its baseline take
+turns, and the value is the ratio of their least times. A row says so if two commands that should print the
+same do not.
+
+To add rows, write a function that makes its inputs in the current folder and yields a `Pair` for each row,
+and add it to `WORKS`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import csv
+import json
+import os
+import resource
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+from sklearn.datasets import load_digits
+
+from benchmarks.rows import Row, at_most, report, write
+from roleml.runs.report.page import write as write_report
+from roleml.runs.run import Run
+
+ISO = "%Y-%m-%dT%H:%M:%S"
+NOTATIONS = {
+    "time zones": f"{ISO}+00:00",
+    "dotted dates": "%d.%m.%Y %H:%M:%S",
+    "American dates": "%m/%d/%Y %I:%M %p",
+}
+PARSE_RECORDS = """\
+import glob, json
+for file in glob.glob("long/*/record.jsonl"):
+    for line in open(file):
+        json.loads(line)
+"""
+
+
+class Pair(NamedTuple):
+    """A command and its baseline, as arguments of `python`."""
+
+    name: str
+    command: Sequence[str]
+    baseline: Sequence[str]
+    target: float | None
+    #: The lines of their outputs that contain this text must be equal. None if the outputs differ anyway.
+    same_lines: str | None = None
+
+
+def roleml(words: str) -> list[str]:
+    return ["-m", "roleml", *words.split()]
+
+
+def run_python(arguments: Sequence[str]) -> tuple[float, str]:
+    """Return the CPU time of a new Python process and the children that it waits for, and its output."""
+    environment = os.environ | dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), "1")
+    environment.pop("ROLEML_BROKER", None)
+    before_s = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+    done = subprocess.run(
+        [sys.executable, *arguments], env=environment, capture_output=True, text=True, check=False
+    )
+    if done.returncode:
+        raise SystemExit(f"{' '.join(arguments)} has failed:\n{done.stderr}")
+    return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before_s, done.stdout
+
+
+def timestamps(scale: float) -> Iterator[Pair]:
+    """Read a log of 200,000 minutes in several notations."""
+    values = np.random.default_rng(0).normal(size=(int(200_000 * scale), 3)).round(3).tolist()
+    times = [datetime(2024, 1, 12) + timedelta(minutes=at) for at in range(len(values))]
+
+    def read_log(file: str, notation: str) -> list[str]:
+        lines = (f"{time:{notation}},{a},{b},{c}\n" for time, (a, b, c) in zip(times, values, strict=True))
+        Path(file).write_text("time,flow,load,temp\n" + "".join(lines), encoding="utf-8")
+        return roleml(f"data {file} --target temp --window 30 --horizon 5")
+
+    baseline = read_log("iso.csv", ISO)
+    for name, notation in NOTATIONS.items():
+        yield Pair(f"a log with {name} / with ISO dates", read_log("log.csv", notation), baseline, 1.4, " ")
+
+
+def json_table(scale: float) -> Iterator[Pair]:
+    """Read 100,000 rows with 14 columns."""
+    numbers = np.random.default_rng(0).normal(50, 10, (int(100_000 * scale), 11)).round(2).tolist()
+    names = ["ward", "age", *(f"x{at}" for at in range(11)), "label"]
+    rows = [[f"w{at % 12}", 18 + at % 70, *values, "ab"[at % 7 > 2]] for at, values in enumerate(numbers)]
+    with open("rows.jsonl", "w", encoding="utf-8") as file:
+        file.writelines(json.dumps(dict(zip(names, row, strict=True))) + "\n" for row in rows)
+    with open("rows.csv", "w", encoding="utf-8", newline="") as file:
+        csv.writer(file).writerows([names, *rows])
+    yield Pair("JSON lines / CSV", roleml("data rows.jsonl"), roleml("data rows.csv"), 4.0, " ")
+
+
+def first_command(_scale: float) -> Iterator[Pair]:
+    """Train for five rounds on the digits."""
+    x, y = load_digits(return_X_y=True)
+    np.savez("same.npz", x=(x / 16).astype(np.float32), y=y)
+    command, baseline = (roleml(f"train {data} --model mlp --rounds 5") for data in ("digits", "same.npz"))
+    yield Pair("`train digits` / the same samples in a file", command, baseline, 1.2, "test accuracy")
+
+
+def list_runs(scale: float) -> Iterator[Pair]:
+    """List and compare 60 runs of 50 clients and 100 rounds. They are copies, but for their ids and seeds."""
+    x = np.random.default_rng(0).normal(size=(1000, 5)).astype(np.float32)
+    np.savez("rows.npz", x=x, y=(x[:, :3].sum(axis=1) > 0).astype(int))
+    for name, rounds in {"long": int(100 * scale), "short": int(10 * scale)}.items():
+        run_python(roleml(f"train rows.npz --model mlp --clients 50 --rounds {rounds} --output {name}/0"))
+        for number in range(1, int(60 * scale)):
+            folder = shutil.copytree(Path(name, "0"), Path(name, str(number)))
+            replace(Run.read(folder), id=f"{number:08x}", seed=number).save()
+            write_report(folder)  # as at the end of a run
+    parse = ["-c", PARSE_RECORDS]
+    yield Pair("`roleml runs` / parsing the records", roleml("runs long"), parse, 2.9)
+    yield Pair("`roleml runs` / with a tenth of the rounds", roleml("runs long"), roleml("runs short"), 1.2)
+    yield Pair("`roleml compare` / parsing the records", roleml("compare long"), parse, 2.9)
+
+
+#: Each function gets the share of its full size.
+WORKS: dict[str, Callable[[float], Iterator[Pair]]] = {
+    work.__name__: work for work in (timestamps, json_table, first_command, list_runs)
+}
+
+
+def _compared_lines(output: str, text: str) -> list[list[str]]:
+    """Return the words of the lines with a text, except for the names of the tables."""
+    lines = (line.split() for line in output.splitlines() if text in line)
+    return [[word for word in words if ".csv" not in word and ".jsonl" not in word] for words in lines]
+
+
+def measure(pair: Pair, turns: int) -> Row:
+    results = [(run_python(pair.command), run_python(pair.baseline)) for _ in range(turns)]
+    (own_s, output), (baseline_s, expected) = map(min, zip(*results, strict=True))
+    row = at_most(pair.name, own_s / baseline_s, pair.target, f"{own_s:.2f} s / {baseline_s:.2f} s")
+    if pair.same_lines is not None:
+        lines = _compared_lines(output, pair.same_lines)
+        if not lines or lines != _compared_lines(expected, pair.same_lines):
+            return replace(row, name=f"{row.name}; their results differ", holds=False)
+    return row
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--quick", action="store_true", help="a tenth of the size, one turn, and no targets")
+    parser.add_argument("--only", choices=WORKS, help="measure only the rows of this work")
+    parser.add_argument("--json", type=Path, help="also write the rows to this file")
+    options = parser.parse_args()
+    scale, turns = (0.1, 1) if options.quick else (1, 3)
+    rows = []
+    for name in [options.only] if options.only else WORKS:
+        with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
+            for pair in WORKS[name](scale):
+                target = None if options.quick else pair.target
+                rows.append(measure(pair._replace(target=target), turns))
+    report(rows, "waits: CPU time")
+    write(rows, options.json)
+
+
+if __name__ == "__main__":
+    main()
