@@ -98,19 +98,25 @@ class Display:
 
 
 def main(given: str) -> None:
-    """Simulate a task, and print the measurements. Imports and the data are not included.
+    """Simulate a task, and print the measurements. None includes the import of torch, or the data.
+
+    `total_s` includes all other imports. `seconds` lacks those that precede the call of `simulate`, so it
+    cannot compare simulators: RoleML imports much on first use, and pfl-research does not.
 
     `given` is a list in JSON: the simulator, the fields of the task, and further arguments of `simulate`.
     """
     simulator, fields, options = json.loads(given)
+    import_begin_s = time.perf_counter()
     simulate = importlib.import_module(f"benchmarks.simulations.federated_{simulator}").simulate
     if options.pop("display", False):
         options["on_progress"] = Display()
     unit = 1024**2 if sys.platform == "darwin" else 1024
     cpu_s, begin_s = time.process_time(), time.perf_counter()
     seconds, loss = simulate(Task(**fields), **options)
+    end_s = time.perf_counter()
     measured = {
-        "seconds": time.perf_counter() - begin_s,
+        "total_s": end_s - import_begin_s,
+        "seconds": end_s - begin_s,
         "rounds_s": seconds,
         "cpu_s": time.process_time() - cpu_s,
         "peak_mb": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / unit,

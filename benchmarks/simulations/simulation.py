@@ -1,7 +1,8 @@
 """Federated averaging of small models, compared with pfl-research, Flower and a plain PyTorch loop.
 
-The programs take turns, each in a new process, and do the same work: see `federated.py`. The times include
-the start and the end of the clients, but no imports. Memory is the largest resident size of the process.
+The programs take turns, each in a new process, and do the same work: see `federated.py`. The compared times
+include each simulator's own imports, and the start and the end of the clients, but not the import of torch.
+Memory is the largest resident size of the process.
 
     make bench ARGS="--only simulation"
     python -m benchmarks.simulations.simulation [--quick] [--turns 3]
@@ -32,7 +33,7 @@ from benchmarks.simulations import many_clients
 Measured = dict[str, float]
 #: the figures of a run, with their names and units
 FIGURES = {
-    "seconds": ("seconds", "s"),
+    "total_s": ("seconds", "s"),
     "peak_mb": ("peak memory", "MB"),
 }
 
@@ -66,17 +67,17 @@ class Comparison(NamedTuple):
 
 MEMORY = Comparison(ROLEML, PFL, "peak_mb", 1.0)
 LOGISTIC = (
-    Comparison(ROLEML, PFL, "seconds"),
+    Comparison(ROLEML, PFL, "total_s"),
     MEMORY,
-    Comparison(STACKED, PFL, "seconds"),
-    Comparison(SHORT, PFL, "seconds", 1.6),
-    Comparison(SHORT, ROLEML, "seconds", 1.15),
-    Comparison(SHORT, RECORDED, "seconds"),
-    Comparison(ROLEML, LOOP, "seconds"),
-    Comparison(ROLEML, ACTORS, "seconds"),
-    Comparison(ROLEML, FLOWER, "seconds"),
+    Comparison(STACKED, PFL, "total_s"),
+    Comparison(SHORT, PFL, "total_s", 1.6),
+    Comparison(SHORT, ROLEML, "total_s", 1.15),
+    Comparison(SHORT, RECORDED, "total_s"),
+    Comparison(ROLEML, LOOP, "total_s"),
+    Comparison(ROLEML, ACTORS, "total_s"),
+    Comparison(ROLEML, FLOWER, "total_s"),
 )
-MLP = (Comparison(ROLEML, PFL, "seconds"), MEMORY)
+MLP = (Comparison(ROLEML, PFL, "total_s"), MEMORY)
 #: The largest relative difference between the final losses.
 TOLERANCE = {"logistic": 1e-3, "mlp": 1e-2}
 
@@ -90,7 +91,7 @@ def measure(program: Program, task: Mapping[str, Any], **options: Any) -> Measur
     environment = {**os.environ, "OMP_NUM_THREADS": "1", "FLWR_TELEMETRY_ENABLED": "0"}
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, env=environment)
     measured: Measured = json.loads(done.stdout.splitlines()[-1])
-    print(f"{task['model']}, {task['clients']} clients, {program.name}: {measured['seconds']:.1f} s")
+    print(f"{task['model']}, {task['clients']} clients, {program.name}: {measured['total_s']:.1f} s")
     return measured
 
 
