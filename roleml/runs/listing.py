@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from roleml.runs.compare.comparison import Group, columns_as_options, comparable_configs
 from roleml.runs.compare.differences import MISSING, differences, setting_title
-from roleml.runs.compare.recorded_run import RecordedRun, read_run
+from roleml.runs.compare.recorded_run import RecordedRun, parse_run, read_run
 from roleml.runs.compare.table import align_columns
 from roleml.runs.compare.versions import align_versions
 from roleml.runs.finding import shown_path
@@ -48,7 +48,7 @@ def cache_scores(run: Run) -> None:
         return
     with suppress(OSError, CommandError, OverflowError):  # a result may be an int beyond all floats
         stamp = stamp_of(run)
-        recorded = read_run(run.folder)
+        recorded = parse_run(run.folder)
         write_cache(
             run, stamp, {Part.LIST_CELLS: _progress_cells(recorded), Part.CURVES: recorded.to_plain()}
         )

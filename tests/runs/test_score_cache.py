@@ -100,6 +100,17 @@ def test_another_release_ignores_the_cache_until_it_writes_the_report(
     assert "val_accuracy 0.25" in table([run])
 
 
+@pytest.mark.parametrize(("right", "wrong"), [("0.25", "0.75"), ('"in_rounds"', '"unknown_field"')])
+def test_the_report_rebuilds_a_wrong_cache_from_the_record(right: str, wrong: str) -> None:
+    run = simulate("toy", value=0.25)
+    file = run.folder / SCORE_CACHE
+    whole = file.read_text()
+    assert right in whole
+    file.write_text(whole.replace(right, wrong))
+    assert main(["report", str(run.folder)]) == 0
+    assert file.read_text() == whole
+
+
 def test_a_cache_that_is_cut_off_anywhere_changes_nothing() -> None:
     run = simulate("toy")
     file = run.folder / SCORE_CACHE

@@ -186,10 +186,11 @@ def read_run(folder: Path) -> RecordedRun:
             run = Run.read(folder)
             if (plain := read_cache(run, Part.CURVES)) is not None:
                 return RecordedRun.of_plain(run, plain)
-    return _read_record(folder)
+    return parse_run(folder)
 
 
-def _read_record(folder: Path) -> RecordedRun:
+def parse_run(folder: Path) -> RecordedRun:
+    """Work like `read_run`, but ignore the cache of the run's scores."""
     try:
         stored = Reader(folder, for_comparison=True).read()
     except (OSError, ValueError) as error:
