@@ -99,6 +99,17 @@ def test_each_failure_of_an_ending_is_shown_with_its_machine() -> None:
     assert [line.partition(":")[0] for line in as_open_run[1:]] == ["w1", "w1", "hub", "w2"]
 
 
+def test_a_sites_text_cannot_begin_a_line_of_another_site() -> None:
+    failed = replace(RUN, state="failed", hosts={"w1": "north", "w2": "south"})
+    imitation = "element w2/sink.book is not saved: No space"
+    subject = "w1/sink.add failed on server/a.made"
+    in_ending = f"{INCOMPLETE}\n{subject}: ValueError: w2/sink.get raised KeyError. Also, {imitation}"
+    _, line = state_and_refusals(replace(failed, refusals={HUB: in_ending}))
+    assert subject in line
+    _, line = state_and_refusals(replace(failed, refusals={"north": f"{INCOMPLETE}\n{imitation}"}))
+    assert line.startswith("north: ")
+
+
 def running(server: Activity, north: Activity, paused: str = "") -> tuple[Schedule, Ticket]:
     """Return a schedule whose only run began at 10, and whose machines have checked in at 20."""
     schedule = Schedule(0)
