@@ -69,6 +69,12 @@ class Holder(Source):
         self.hold()
 
 
+class EmittingHolder(Source):
+    def act(self):
+        self.made.emit({"x": 0})
+        self.hold()
+
+
 class Sleeper(Source):
     def act(self):
         time.sleep(2)  # the work of the run's beginning ends meanwhile
@@ -86,6 +92,10 @@ class RunningSource(Source, rml.Runnable):
 
 
 class RunningSender(Sender, RunningSource):
+    pass
+
+
+class RunningEmittingHolder(EmittingHolder, RunningSource):
     pass
 
 
@@ -156,6 +166,7 @@ class Owner(Keeper):
     @rml.EventHandler("peer", "made", expand=True)
     def on_made(self, _, x):
         self.model()["weight"] = 1
+        self.mark("changed")
 
 
 class Quitter(Sender, rml.Runnable):

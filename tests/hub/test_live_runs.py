@@ -250,6 +250,25 @@ def test_the_ending_waits_for_a_site_that_dies_and_says_so(world, tmp_path, comm
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("commands", [True, False])
+def test_a_site_that_returns_without_its_element_fails_the_run(world, tmp_path, commands):
+    (tmp_path / "hold").touch()
+    at_hub = "EmittingHolder" if commands else "RunningEmittingHolder"
+    file = write_run(tmp_path, at_hub, "Owner", commands=commands, devices="pi1", serializer="save_slowly")
+    number = world.submit(file)
+    world.until(lambda: marks(tmp_path, "changed"))
+    world.end("pi1")
+    (tmp_path / "hold").unlink()
+    world.seen(number, lambda view: view.awaited_work == "the site pi1")
+    world.start_all("pi1")
+    assert explain_state(world.ended(number))[:2] == [
+        "failed: not all of its work was done and stored",
+        "pi1: element board1/role.model is not saved: its process has restarted, and no checkpoint had the "
+        "element",
+    ]
+
+
+@pytest.mark.long
 def test_a_run_ends_with_a_warning_if_a_site_stays_away_after_its_run_method(world, tmp_path):
     roles = {"center": "Sleeper", "worker1": "Sleeper", "worker2": "Sleeper"}
     app = Application(tmp_path / "app", roles, held=["center"])

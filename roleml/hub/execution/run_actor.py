@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 from roleml.core.actor.actor import Actor, take_last_step
 from roleml.core.actor.checkpoints import CheckpointError
+from roleml.core.actor.elements import ElementInstance
 from roleml.core.actor.last_steps import Closing, Look
 from roleml.core.context import Context
 from roleml.core.role.types import Stateful
@@ -14,8 +18,11 @@ from roleml.core.run_methods import failed_run
 from roleml.core.status import StatusError
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.shared.deadline import Deadline
+from roleml.shared.paths import exists
 
 logger = logging.getLogger("roleml.hub")
+
+_LOST_IN_RESTART = "its process has restarted, and no checkpoint had the element"
 
 
 class RunActor(Actor):
@@ -30,7 +37,18 @@ class RunActor(Actor):
         self._is_ending_roles = False
         #: `LastSteps` forgets a failed `run()` once its role is removed, and a run with commands has no book
         self._failed_runs: list[str] = []
+        #: the elements with a destination whose objects an earlier process has constructed
+        self._earlier_elements: list[ElementInstance[Any]] = []
         self.when_returned(self._record_end)
+
+    def track_elements(self, folder: Path) -> None:
+        """Mark in `folder` each element that is due at the end, so that a later process notices its loss."""
+        for element in self._parts.elements.with_destination():
+            mark = folder / f"{self.profile.name}.{element.name}.constructed"
+            if exists(mark):
+                self._earlier_elements.append(element)
+            else:
+                element.on_construction = partial(_leave_mark, mark)
 
     def _record_end(self, role: str, error: BaseException | None) -> None:
         if error is not None:
@@ -96,6 +114,16 @@ class RunActor(Actor):
         return look._replace(has_stopped=self._has_stopped)
 
     def close(self) -> Closing:
-        """Work like `LastSteps.close`, and also report the `run()` of a role that has ended."""
+        """Work like `LastSteps.close`, and also report the `run()` of an ended role, and lost elements."""
         closing: Closing = take_last_step(self, "close")
-        return closing._replace(failed_runs=list(self._failed_runs))
+        lost = [
+            f"element {self.profile.name}/{each.name} is not saved: {_LOST_IN_RESTART}"
+            for each in self._earlier_elements
+            if not each.saves_at_end and each.destination and not exists(each.destination)
+        ]
+        return closing._replace(failed_runs=list(self._failed_runs), unwritten=[*closing.unwritten, *lost])
+
+
+def _leave_mark(file: Path) -> None:
+    with suppress(OSError):  # a full disk must not fail the element's construction
+        file.touch()
