@@ -195,6 +195,18 @@ class DiesOnEvents(Sink):
         os._exit(1)
 
 
+class RunsOnce(Sink, rml.Runnable):
+    """Its `run()` returns at once, but after a restart it waits for what never comes."""
+
+    needs_no_checkpoint = True
+
+    def run(self):
+        if (FOLDER / "mark-ran").exists():
+            mark("repeated")
+            threading.Event().wait()
+        mark("ran")
+
+
 class Rebounds(Sink):
     rebound = rml.Event()
 

@@ -174,6 +174,13 @@ def test_an_element_of_a_crashed_actor_fails_the_run(run, tmp_path):
 
 
 @pytest.mark.parametrize("way", [ways.virtual])
+def test_a_returned_run_method_that_a_restart_repeats_is_not_awaited(run, tmp_path):
+    (tmp_path / "devices.yaml").write_text("board1: {running: [[0, 0.5], [1, null]]}")
+    ended = run("Waits", "RunsOnce", flags=["--devices", "devices.yaml"])
+    assert (ended.code, ended.marks("repeated")) == (0, 1), ended.output
+
+
+@pytest.mark.parametrize("way", [ways.virtual])
 def test_the_duration_of_a_run_includes_the_work_of_its_ending(run):
     run_folder = next(run("SendsTasks").folder.glob("runs/*"))
     seconds = json.loads((run_folder / "outcome.json").read_text())["seconds"]
