@@ -71,6 +71,7 @@ REFUSED = [
     ({"fedbn"}, {"server", "clients"}, "is fedbn, which needs tests at the clients"),
     ({"median", "trimmed-mean", "krum"}, {"server", "clients"}, "noise protects clients in a mean"),
     ({"median", "trimmed-mean", "krum"}, {"delta random-k"}, "each client sends other numbers"),
+    ({"trimmed-mean"}, {"some", "poisson"}, "trims nothing"),
     ({"krum"}, {"some", "poisson"}, "MultiKrum needs 5 models"),
     (
         {"counted"},

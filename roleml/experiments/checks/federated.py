@@ -217,7 +217,8 @@ class _CoordinatorCheck:
             robust = self._call_or_report(aggregator, partial(cls, **merger.constructor_args))
             if robust is None:
                 return False
-            reason = robust.why_plain_mean(quorum)
+            is_drawn = cohort.probability is not None and cls is TrimmedMean  # such a round has no quorum
+            reason = robust.why_plain_mean(int(cohort.wanted) if is_drawn else quorum)
             if reason and cls is TrimmedMean:
                 self._error(aggregator, reason)
                 return False
