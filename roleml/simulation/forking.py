@@ -15,7 +15,6 @@ import signal
 import sys
 import threading
 import time
-import warnings
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
@@ -24,6 +23,7 @@ from roleml.core.actor import rng_state
 from roleml.runs.lock import LOCK
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import shared_pool
+from roleml.shared.fork_server.server import fork
 from roleml.shared.forks import is_forked_after_run
 from roleml.shared.paths import exists
 from roleml.simulation.module_generators import find_module_generator
@@ -46,21 +46,33 @@ _THREAD_END_S = 0.25
 _inherited_streams: list[object] = []
 
 
-def prepare_for_fork() -> str | None:
-    """End the idle threads of this process. Return the reason why it must not fork, or None if it may.
-
-    The thread pools of RoleML, OpenMP and OpenBLAS start new threads when they are needed again.
-    """
+def obstacle_to_any_fork() -> str | None:
+    """Return the reason why this system, the user or an imported library forbids forks, or None."""
     if os.environ.get(FORK_VARIABLE) == "0":
         return f"{FORK_VARIABLE} is 0"
     if sys.platform != "linux" or not exists(_PROCESS):
         return "only Linux can tell whether forking is safe"
-    if is_forked_after_run():  # OpenMP would wait forever for the end of its inherited threads
-        return "this process is itself a fork"
     for module in _UNFORKABLE_MODULES:
         if module in sys.modules:
             return f"{module} is imported"
+    return None
+
+
+def prepare_for_fork(keep: Collection[int] = ()) -> str | None:
+    """End the idle threads of this process. Return the reason why it must not fork, or None if it may.
+
+    The thread pools of RoleML, OpenMP and OpenBLAS start new threads when they are needed again.
+
+    Args:
+        keep: open descriptors that a child may inherit.
+    """
+    if obstacle := obstacle_to_any_fork():
+        return obstacle
+    if is_forked_after_run():  # OpenMP would wait forever for the end of its inherited threads
+        return "this process is itself a fork"
     for descriptor, target in _open_descriptors().items():
+        if descriptor in keep:
+            continue
         if not _is_private_after_reopening(descriptor, target) and not _is_dispensable(descriptor, target):
             return f"{target} is open"
     shared_clock().end_idle_thread()
@@ -74,17 +86,6 @@ def prepare_for_fork() -> str | None:
     if not _end_native_threads():
         return "a native library has threads"
     return None
-
-
-def fork() -> int:
-    """Fork this process, after `prepare_for_fork`. Return the child's process id, or 0 in the child."""
-    for stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__):
-        with suppress(AttributeError, OSError, ValueError):  # it is None or closed
-            stream.flush()  # type: ignore[union-attr]  # see above
-    with warnings.catch_warnings():
-        # Python warns of any other thread, even the allocator's.
-        warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning)
-        return os.fork()
 
 
 def detach_from_parent(stdout: int, stderr: int, keep: Collection[int]) -> None:

@@ -16,6 +16,8 @@ from typing import NoReturn
 
 from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.shared.children import Child, Children
+from roleml.shared.fork_server import stand_in_command
+from roleml.shared.fork_server.server import fork
 from roleml.shared.signals import signal_name
 from roleml.shared.system_errors import explain
 from roleml.simulation import forking
@@ -29,6 +31,12 @@ EXIT_S = 5.0
 def child_stop_limit_s(stop_timeout_s: float | None) -> float:
     """Return `STOP_AFTER_FAILURE_S`, extended by the extra time that a `stop_timeout_s` gives the actors."""
     return STOP_AFTER_FAILURE_S + max(0.0, (stop_timeout_s or STOP_TIMEOUT_S) - STOP_TIMEOUT_S)
+
+
+def with_python_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """Add the variables that give a new interpreter the import path of this one, and output in UTF-8."""
+    path = os.pathsep.join(map(os.path.abspath, sys.path))
+    return {**environment, "PYTHONPATH": path, "PYTHONIOENCODING": "utf-8:replace"}
 
 
 class PythonChild:
@@ -52,21 +60,24 @@ class PythonChild:
         self.sockets: list[socket.socket] = []
         self.is_forked = False
 
-    def spawn(self, arguments: Sequence[str], environment: Mapping[str, str]) -> None:
+    def spawn(
+        self, arguments: Sequence[str], environment: Mapping[str, str], door: int | None = None
+    ) -> None:
         """Start a new interpreter with the import path of this one. Raises OSError if that fails.
 
-        Its command line has the `arguments`, and then the descriptor of each socket.
+        Its command line has the `arguments`, and then the descriptor of each socket. With the `door` of a
+        fork server, that server starts the process.
         """
         descriptors = self._open_sockets()
+        command = [sys.executable, *arguments, *map(str, descriptors)]
+        if door is not None:
+            command = stand_in_command(door, command)
+            descriptors.append(door)
         self._process = self._supervisor.run(
             self._title,
-            [sys.executable, *arguments, *map(str, descriptors)],
+            command,
             output=self._copiers,
-            environment={
-                **environment,
-                "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),
-                "PYTHONIOENCODING": "utf-8:replace",
-            },
+            environment=with_python_variables(environment),
             pass_fds=descriptors,
             on_end=self._close_ends_of_child,
         )
@@ -86,7 +97,7 @@ class PythonChild:
                 pipes[readers.enter_context(reader)] = copier
                 output_descriptors.append(writers.enter_context(writer).fileno())
             try:
-                pid = forking.fork()
+                pid = fork()
             except OSError as error:
                 text = f"cannot start a process for {self._title}: {explain(error)}"
                 raise ChildProcessError(text) from error

@@ -10,6 +10,7 @@ import selectors
 import socket
 import sys
 import time
+from collections.abc import Collection
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -34,7 +35,12 @@ from roleml.shared.interruptions import Interruptions
 from roleml.shared.named import Named
 from roleml.shared.posix import require_posix
 from roleml.shared.usage import CommandError
-from roleml.simulation.python_child import PythonChild, child_stop_limit_s, describe_exit
+from roleml.simulation.python_child import (
+    PythonChild,
+    child_stop_limit_s,
+    describe_exit,
+    with_python_variables,
+)
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.worker_processes.handles import WorkerEndedError
 
@@ -44,12 +50,34 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("roleml.simulation")
 
-_COMMAND = (
-    "-S",
-    str(Path(virtual.__file__).with_name("start.py")),
-    "roleml.simulation.virtual.serving",
-    "serve",
-)
+_START = ("-S", str(Path(virtual.__file__).with_name("start.py")), "roleml.simulation.virtual.serving")
+_COMMAND = (*_START, "serve")
+
+#: A fork server may import these modules. Others, such as scikit-learn and torch's optimisers, read the clock,
+#: or draw ids or random numbers while they are imported. A forked run would then differ from its replay.
+_NEUTRAL_MODULES = ("numpy", "numpy.random", "torch", "roleml.essentials")
+
+#: the door of the server that `start_fork_server` has started
+_door: int | None = None
+
+
+def start_fork_server(needed: Collection[str]) -> int:
+    """Start a fork server with the virtual clock for the runs of this process's forks. Return its door.
+
+    The server ends when all of these processes have closed the door.
+
+    Args:
+        needed: the names of the modules that the runs will import.
+    """
+    global _door
+    ours, theirs = socket.socketpair()
+    with theirs:
+        theirs.set_inheritable(True)
+        modules = [name for name in _NEUTRAL_MODULES if name in needed]
+        command = [sys.executable, *_START, "serve_forks", str(theirs.fileno()), *modules]
+        os.posix_spawn(sys.executable, command, with_python_variables(_child_environment()))
+    _door = ours.detach()
+    return _door
 
 
 def require_clock(experiment: Experiment, broker: str | None = None) -> None:
@@ -116,7 +144,7 @@ def run_virtually(
         pickled = _pickle_setup(setup, copies)
         process = PythonChild("the run")
         stack.callback(process.stop, child_stop_limit_s(stop_timeout_s))
-        process.spawn(_COMMAND, _child_environment())
+        process.spawn(_COMMAND, _child_environment(), _door)
         (connection,) = process.sockets
         control = ObjectSocket(connection)
         stack.callback(control.close)  # first, so that the process does not wait to send its news

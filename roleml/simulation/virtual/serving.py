@@ -22,6 +22,7 @@ from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.progress import Progress
 from roleml.library.recorder.record import SHOW_S, SURVEY_EACH_S, SURVEY_S, Record
 from roleml.messaging.link import ObjectSocket
+from roleml.shared.fork_server.server import fork_programs, freeze_objects, import_modules
 from roleml.shared.importing import importing_from
 from roleml.shared.paths import exists
 from roleml.shared.stop_limit import stop_limit
@@ -60,6 +61,18 @@ def serve(world: World, descriptor: str) -> None:
                 sys.stdout.flush()
                 control.send(news)
     exit_at_once()
+
+
+def serve_forks(world: World, door: str, *modules: str) -> None:
+    """Be a fork server whose programs call `serve`: see `caller.start_fork_server`.
+
+    The clock must replace threads and locks before anything is imported, so no other server can do this.
+    """
+    import_modules(modules)
+    freeze_objects()
+    command = fork_programs(socket.socket(fileno=int(door)))
+    sys.path[:] = dict.fromkeys([*os.environ["PYTHONPATH"].split(os.pathsep), *sys.path])
+    serve(world, command[-1])
 
 
 def _run_experiment(setup: Setup, world: World, supervisor: Supervisor, control: ObjectSocket) -> Outcome:
