@@ -105,6 +105,7 @@ def test_a_sweep_gives_each_run_a_free_gpu(
 
     monkeypatch.setattr(pool, "Children", lambda: Mock(run=start, wait_for=end_the_newest, running=[]))
     monkeypatch.setattr(pool, "OrphanGuard", Mock())
+    monkeypatch.setattr(pool, "fork_server", MagicMock())
     model = {"class": "lenet5", "constructor_args": {"device": device}}
     config = {"roles": {"a": {"b": {"impl": {"model": model}}}}, "experiment": {"workers": workers}}
     runs = [PlannedRun(Path(f"run{number}"), config) for number in range(6)]

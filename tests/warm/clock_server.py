@@ -5,17 +5,14 @@
 
 from __future__ import annotations
 
-import gc
 import importlib
-import socket
-import sys
 
-from roleml.simulation.virtual import serving
 from roleml.virtual.world import World
-from tests.warm.server import accept, fork_program, import_torch, move_into_huge_pages, settle
+from tests.warm.server import fork_programs, fork_server, import_installed, move_into_huge_pages
 
 #: Most runs import these modules too. The last release must have them.
 MODULES = [
+    "roleml.simulation.virtual.serving",
     "dp_accounting",
     "roleml.cli.main",
     "roleml.library.architectures.gossip",
@@ -25,15 +22,13 @@ MODULES = [
     "roleml.library.models.sklearn",
     "roleml.library.trainers.epoch",
     "roleml.simulation.groups.trainer",
+    "torch",
 ]
 
 
-def serve(world: World, listener: str) -> None:
-    for name in MODULES:
-        importlib.import_module(name)
-    import_torch()
-    gc.freeze()
+def serve(world: World, door: str) -> None:
+    import_installed(MODULES)
+    fork_server.freeze_objects()
     move_into_huge_pages()
-    request = fork_program(accept(socket.socket(fileno=int(listener))))
-    settle(request | {"executable": sys.executable})
-    serving.serve(world, request["arguments"][-1])
+    _python, _flag, _start, module, function, *arguments = fork_programs(door)
+    getattr(importlib.import_module(module), function)(world, *arguments)

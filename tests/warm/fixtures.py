@@ -1,9 +1,9 @@
 """A pytest plugin for warm starts: programs start without the seconds of importing torch and RoleML.
 
 It replaces `sys.executable` for each test and its fixtures. Programs that start with it, and their children,
-are forked from a server that has done the imports. Each is a process with its own folder, environment,
-streams and signals. The last release has servers of its own. A program with any other version of RoleML in
-its `PYTHONPATH` imports that one itself.
+are forked from a server that has done the imports: see `roleml.shared.fork_server`. Each is a process with
+its own folder, environment, streams and signals. The last release has servers of its own. A program with any
+other version of RoleML in its `PYTHONPATH` imports that one itself.
 
 A warm start differs from a cold one, so the following tests need the mark `cold_starts`:
 
@@ -40,7 +40,7 @@ from tests.warm import stand_in
 HERE = Path(__file__).parent
 #: On macOS, the system's libraries do not survive a fork.
 CAN_FORK = sys.platform == "linux"
-#: This program waits for the first connection, and then becomes the server. So an unused one costs nothing.
+#: This program waits for the first stand-in, and then becomes the server. So an unused one costs nothing.
 ON_DEMAND = """
 import os, select, sys
 if sys.stdin not in select.select([sys.stdin, int(sys.argv[-1])], [], [])[0]:
@@ -107,13 +107,12 @@ class ForkServers(contextlib.ExitStack):
             self._start_server(folder / name_with_clock, clock, PYTHONPATH=f"{project}{os.pathsep}{ROOT}")
 
     def _start_server(self, address: Path, arguments: list[str | Path], **variables: str) -> None:
-        with socket.socket(socket.AF_UNIX) as listener:
-            listener.bind(str(address))
-            listener.listen()
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as door:
+            door.bind(str(address))
             server = subprocess.Popen(
-                [self.cold_python, "-IS", "-c", ON_DEMAND, *arguments, str(listener.fileno())],
+                [self.cold_python, "-IS", "-c", ON_DEMAND, *arguments, str(door.fileno())],
                 stdin=subprocess.PIPE,
-                pass_fds=[listener.fileno()],
+                pass_fds=[door.fileno()],
                 cwd=ROOT,
                 env=self._environment | variables | {"PYTHONHASHSEED": "0"},  # so that a failure repeats
                 start_new_session=True,  # so that it can end the programs after Ctrl-C

@@ -1,33 +1,34 @@
-"""A process that imports the large packages once, and forks a Python program for each stand-in that asks.
+"""RoleML's fork server with the large packages, for any Python program that a stand-in asks for.
 
-It ends when its input closes. Its first argument is the folder from which it also imports RoleML, or is
+It ends after its input closes. Its first argument is the folder from which it also imports RoleML, or is
 empty. The second is the descriptor of its socket.
 """
 
 from __future__ import annotations
 
 import atexit
-import contextlib
 import ctypes
 import gc
 import importlib
 import importlib.util
-import io
-import marshal
 import os
 import runpy
-import select
-import signal
 import socket
 import sys
-import tempfile
 import types
 import warnings
-import weakref
-from typing import Any
 
-if sys.platform != "win32":  # tests/garbage.py imports this module everywhere
-    import fcntl
+
+def load_fork_server() -> types.ModuleType:
+    """Load the module by its path, since a program may need another version of the package `roleml`."""
+    file = os.path.join(os.path.dirname(__file__), "../../roleml/shared/fork_server/server.py")
+    spec = importlib.util.spec_from_file_location("fork_server", os.path.realpath(file))
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+fork_server = load_fork_server()
 
 #: None of them may import a plugin of pytest, as transformers does: a forked pytest would warn, and fail.
 PACKAGES = [
@@ -44,6 +45,7 @@ PACKAGES = [
     "sklearn.linear_model",
     "sklearn.neural_network",
     "threadpoolctl",
+    "torch",
     "torchvision",
     "yaml",
 ]
@@ -69,7 +71,6 @@ ROLEML_MODULES = [
     "roleml.simulation.command_line",
     "roleml.simulation.groups.trainer",
 ]
-MOST_DESCRIPTORS = 200
 #: With Python's own thresholds, the search for garbage visits the objects of torch again and again.
 GC_THRESHOLDS = (50_000, 20, 100)
 HUGE_PAGE_BYTES = 2 * 2**20
@@ -77,26 +78,17 @@ MADV_COLLAPSE = 25
 
 
 def import_packages(roleml_folder: str) -> None:
-    gc.disable()
-    for name in PACKAGES:
-        if importlib.util.find_spec(name.partition(".")[0]):
-            importlib.import_module(name)
-    import_torch()
+    import_installed(PACKAGES)
     if roleml_folder:
         import_roleml(roleml_folder)
-    for each in gc.get_objects():
-        if type(each) is weakref.finalize:
-            each.atexit = False  # otherwise, each program would unregister all operators of torch at its end
-    gc.freeze()
+    fork_server.freeze_objects()
     gc.set_threshold(*GC_THRESHOLDS)
-    gc.enable()
     move_into_huge_pages()
 
 
-def import_torch() -> None:
-    if importlib.util.find_spec("torch"):
-        torch = importlib.import_module("torch")
-        torch.optim.SGD([torch.zeros(1)])  # the first optimiser imports as much again
+def import_installed(names: list[str]) -> None:
+    fork_server.import_modules(name for name in names if importlib.util.find_spec(name.partition(".")[0]))
+    fork_server.import_optimizers()
 
 
 def import_roleml(folder: str) -> None:
@@ -127,121 +119,17 @@ def move_into_huge_pages() -> None:
                 madvise(page, HUGE_PAGE_BYTES, MADV_COLLAPSE)  # it refuses a page that was never used
 
 
-def accept(listener: socket.socket) -> socket.socket:
-    """Return the connection of each stand-in, in a new process."""
-    while True:
-        ready = select.select([listener, sys.stdin], [], [])[0]
-        with contextlib.suppress(ChildProcessError):  # this way, `time` also counts the programs
-            while os.waitpid(-1, os.WNOHANG)[0]:
-                pass
-        if sys.stdin in ready:
-            os._exit(0)
-        connection, _ = listener.accept()
-        if not os.fork():
-            listener.close()
-            return connection
-        connection.close()
-
-
-def fork_program(connection: socket.socket) -> dict[str, Any]:
-    """Return the request in the process of the program. This process stays to watch it."""
-    size, descriptors, _, _ = socket.recv_fds(connection, 4, MOST_DESCRIPTORS)
-    if not size:  # the stand-in was killed
-        os._exit(0)
-    request: dict[str, Any] = marshal.loads(connection.recv(int.from_bytes(size, "big"), socket.MSG_WAITALL))
-    for number in request["ignored"]:
-        signal.signal(number, signal.SIG_IGN)
-    lifeline = descriptors.pop()
-    if pid := os.fork():
-        kill_when_closed(lifeline, pid)
-        for each in descriptors:
-            os.close(each)
-        watch(pid, connection)
-    connection.close()
-    os.close(lifeline)
-    os.setsid()
-    renumber(descriptors, request["descriptors"])
-    return request
-
-
-def kill_when_closed(pipe: int, pid: int) -> None:
-    """Let the kernel kill a process as soon as the other end of a pipe closes.
-
-    A test may go on once it has killed the stand-in. On a busy machine, `watch` would notice that too late.
-    """
-    fcntl.fcntl(pipe, fcntl.F_SETOWN, pid)
-    fcntl.fcntl(pipe, fcntl.F_SETSIG, signal.SIGKILL)
-    fcntl.fcntl(pipe, fcntl.F_SETFL, os.O_ASYNC)
-
-
-def watch(pid: int, connection: socket.socket) -> None:
-    """Pass signals from the stand-in to the program, and the exit code back. Never returns."""
-    # This needs no thread, since those of the virtual clock cannot wait for a socket.
-    child_signals, wakeup = socket.socketpair()
-    wakeup.setblocking(False)
-    signal.set_wakeup_fd(wakeup.fileno())
-    signal.signal(signal.SIGCHLD, lambda *_: None)
-    last_signal = 0
-    while True:
-        has_ended, status = os.waitpid(pid, 0 if last_signal == signal.SIGKILL else os.WNOHANG)
-        if has_ended:
-            break
-        if connection in select.select([connection, child_signals], [], [])[0]:
-            last_signal = next_signal(connection)
-            os.kill(pid, last_signal)
-        else:
-            child_signals.recv(1)
-    code = os.waitstatus_to_exitcode(status)
-    with contextlib.suppress(ConnectionError):
-        connection.sendall(str(code).encode())
-    os._exit(0)
-
-
-def next_signal(connection: socket.socket) -> int:
-    """Return the signal that the stand-in has received. If it is gone, it was killed."""
-    with contextlib.suppress(ConnectionError):
-        if number := connection.recv(1):
-            return number[0]
-    return signal.SIGKILL
-
-
-def renumber(descriptors: list[int], numbers: list[int]) -> None:
-    aside = [fcntl.fcntl(each, fcntl.F_DUPFD, max(*descriptors, *numbers) + 1) for each in descriptors]
-    for each in descriptors:
-        os.close(each)
-    for each, number in zip(aside, numbers, strict=True):
-        os.dup2(each, number)
-        os.close(each)
-
-
-def stream(number: int, errors: str) -> io.TextIOWrapper:
-    direct = bool(number and os.environ.get("PYTHONUNBUFFERED"))
-    file = open(number, "wb" if number else "rb", buffering=0 if direct else -1, closefd=False)  # noqa: SIM115
-    lines = number == 2 or file.isatty()
-    return io.TextIOWrapper(file, "utf-8", errors, line_buffering=lines, write_through=direct)
-
-
-def settle(request: dict[str, Any]) -> None:
-    """Do what the start of Python does with the folder and the environment."""
-    os.chdir(request["folder"])
-    os.umask(request["umask"])
-    os.environ.clear()
-    os.environ.update(request["environment"])
-    tempfile.tempdir = None  # the server's imports have read its own TMPDIR
-    sys.executable = request["executable"]
+def fork_programs(door: str) -> list[str]:
+    """Return a stand-in's command in a new process, which has obeyed Python's own variables."""
+    command = fork_server.fork_programs(socket.socket(fileno=int(door)), sys.stdin)
     sys.path[:0] = [os.path.abspath(each) for each in os.getenv("PYTHONPATH", "").split(os.pathsep) if each]
-    errors = "replace" if "PYTHONIOENCODING" in os.environ else "surrogateescape"
-    sys.stdin = sys.__stdin__ = stream(0, errors)
-    sys.stdout = sys.__stdout__ = stream(1, errors)
-    sys.stderr = sys.__stderr__ = stream(2, "backslashreplace")
+    for stream in (sys.stdin, sys.stdout):
+        errors = "replace" if "PYTHONIOENCODING" in os.environ else "surrogateescape"
+        stream.reconfigure(encoding="utf-8", errors=errors)
+    sys.stderr.reconfigure(encoding="utf-8", errors="backslashreplace")
     if os.environ.get("PYTHONWARNINGS"):
         warnings.simplefilter("error")
-    if spawn := sys.modules.get("multiprocessing.spawn"):
-        spawn.set_executable(sys.executable)
-    if numpy := sys.modules.get("numpy"):
-        numpy.random.seed()
-    if torch := sys.modules.get("torch"):
-        torch.default_generator.seed()
+    return command
 
 
 def use_all_cores() -> None:
@@ -279,14 +167,15 @@ def main() -> None:
     del sys.path[0]
     codes: list[int] = []
     atexit.register(end, codes)  # the first one is called last
-    roleml_folder, listener = sys.argv[1:]
+    roleml_folder, door = sys.argv[1:]
     import_packages(roleml_folder)
-    request = fork_program(accept(socket.socket(fileno=int(listener))))
-    settle(request)
+    sys.executable, *arguments = fork_programs(door)
+    if spawn := sys.modules.get("multiprocessing.spawn"):
+        spawn.set_executable(sys.executable)
     if "OMP_NUM_THREADS" not in os.environ:
         use_all_cores()
     try:
-        run(*request["arguments"])
+        run(*arguments)
     except SystemExit as wish:
         if wish.code is None or isinstance(wish.code, int):
             codes.append(wish.code or 0)

@@ -1,16 +1,14 @@
 """Takes the place of `python`: a server runs the program, with this process's streams and environment.
 
-Signals to this process go to the program, and this process ends as the program does. The arguments are the
-folder with the servers' sockets, and those of `python`.
+It chooses the server, and then becomes RoleML's own stand-in. The arguments are the folder with the servers'
+sockets, and those of `python`.
 
-It starts thousands of times, so it imports little: `signal` and `socket` would take half of its time.
+It starts thousands of times, so it imports little.
 """
 
 from __future__ import annotations
 
-import _signal as signal
 import _socket as socket
-import marshal
 import os
 import sys
 
@@ -29,8 +27,6 @@ CLOCK_START = "virtual/start.py"
 IMITATED_VARIABLES = {"PYTHONDONTWRITEBYTECODE", "PYTHONPATH", "PYTHONUNBUFFERED"}
 #: It imitates these only with the given value.
 IMITATED_VALUES = {"PYTHONIOENCODING": "utf-8:replace", "PYTHONWARNINGS": "error"}
-if sys.platform != "win32":  # pytest reads the names above there too
-    SIGNALS = [signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2]
 
 
 def needs_cold_start(variable: str, value: str) -> bool:
@@ -47,7 +43,7 @@ def choose_server(folder: str, arguments: list[str]) -> str | None:
     other_variables = {name: value for name, value in os.environ.items() if needs_cold_start(name, value)}
     last_release = os.path.join(folder, LAST_RELEASE_FOLDER, "roleml")
     for package, server in ((PACKAGE, WITH_VIRTUAL_CLOCK), (last_release, WITH_CLOCK_OF_LAST_RELEASE)):
-        if arguments[:-1] == ["-S", f"{package}/{CLOCK_START}", "roleml.simulation.virtual.serving", "serve"]:
+        if arguments[:3] == ["-S", f"{package}/{CLOCK_START}", "roleml.simulation.virtual.serving"]:
             return server if other_variables == {"PYTHONHASHSEED": "0"} else None
     is_script = not arguments[0].startswith("-")
     if other_variables or not (is_script or arguments[0] in ("-c", "-m")):
@@ -61,38 +57,14 @@ def choose_server(folder: str, arguments: list[str]) -> str | None:
     return WITH_ROLEML if set(packages) <= {PACKAGE} else WITHOUT_ROLEML
 
 
-def run_by_server(folder: str, server: str, arguments: list[str]) -> int:
-    """Return the exit code of the program, or the negative number of the signal that ended it."""
-    descriptors = [int(each) for each in os.listdir("/dev/fd") if os.path.lexists(f"/dev/fd/{each}")]
-    request = marshal.dumps(
-        {
-            "arguments": arguments,
-            "descriptors": descriptors,
-            "environment": dict(os.environ),
-            "executable": f"{folder}/python",
-            "folder": os.getcwd(),
-            "ignored": [each for each in SIGNALS if signal.getsignal(each) == signal.SIG_IGN],
-            "umask": os.umask(0o077),
-        }
-    )
-    connection = socket.socket(socket.AF_UNIX)
-    connection.connect(f"{folder}/{server}")
-    lifeline, _ = os.pipe()  # the other end closes when this process ends
-    numbers = b"".join(each.to_bytes(4, sys.byteorder) for each in [*descriptors, lifeline])
-    connection.sendmsg([len(request).to_bytes(4, "big")], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, numbers)])
-    connection.sendall(request)
+def run_by_server(folder: str, server: str, arguments: list[str]) -> None:
+    """Let a server run the program, and end as it does."""
+    sys.path.insert(0, f"{PACKAGE}/shared/fork_server")  # the package `roleml` would take too long
+    import stand_in
 
-    def pass_on(number: int, _: object) -> None:
-        try:
-            connection.send(bytes([number]))
-        except ConnectionError:  # the program has just ended
-            return
-
-    for each in SIGNALS:
-        signal.signal(each, pass_on)
-    for each in set(descriptors) - {2}:  # so that others notice when the program closes a pipe
-        os.close(each)
-    return int(connection.recv(16))
+    door = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    door.connect(f"{folder}/{server}")
+    stand_in.stand_for(stand_in.connect(door), [f"{folder}/python", *arguments])
 
 
 def main(folder: str, *words: str) -> None:
@@ -102,12 +74,7 @@ def main(folder: str, *words: str) -> None:
     server = choose_server(folder, arguments)
     if server is None:
         os.execv(sys.executable, [sys.executable, *arguments])
-    code = run_by_server(folder, server, arguments)
-    if code < 0:
-        if -code != signal.SIGKILL:
-            signal.signal(-code, signal.SIG_DFL)
-        signal.raise_signal(-code)
-    os._exit(code)
+    run_by_server(folder, server, arguments)
 
 
 if __name__ == "__main__":

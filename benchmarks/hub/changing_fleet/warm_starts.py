@@ -1,6 +1,6 @@
 """The program that stands for `python` at the sites. It forks their processes from a warm parent.
 
-The imports of a thousand starts would take longer than all else. `tests.warm` describes the method.
+The imports of a thousand starts would take longer than all else. `roleml.shared.fork_server` has the method.
 """
 
 from __future__ import annotations
@@ -72,19 +72,21 @@ exec {warm} "$@"
 @contextlib.contextmanager
 def warm_parent(folder: Path, environment: dict[str, str]) -> Iterator[psutil.Process]:
     """Yield the parent of all processes that the program of `write_python` starts warm."""
-    with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(os.fspath(folder / stand_in.WITH_ROLEML))
-        listener.listen()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as door:
+        door.bind(os.fspath(folder / stand_in.WITH_ROLEML))
         parent = subprocess.Popen(
-            [sys.executable, "-c", _PARENT, ROOT, str(listener.fileno())],
-            stdin=subprocess.PIPE,  # it ends when this closes
-            pass_fds=[listener.fileno()],
+            [sys.executable, "-c", _PARENT, ROOT, str(door.fileno())],
+            stdin=subprocess.PIPE,  # it ends after this closes
+            pass_fds=[door.fileno()],
             cwd=ROOT,
             env=environment,
             start_new_session=True,
         )
     with parent:
-        yield psutil.Process(parent.pid)
+        try:
+            yield psutil.Process(parent.pid)
+        finally:
+            parent.kill()  # it would wait for any process that a site has left behind
 
 
 def write_python(folder: Path, port: int, relay_port: int, *, cold_starts: bool) -> Path:

@@ -53,8 +53,8 @@ logger = logging.getLogger("roleml.simulation")
 _START = ("-S", str(Path(virtual.__file__).with_name("start.py")), "roleml.simulation.virtual.serving")
 _COMMAND = (*_START, "serve")
 
-#: A fork server may import these modules. Others, such as scikit-learn and torch's optimisers, read the clock,
-#: or draw ids or random numbers while they are imported. A forked run would then differ from its replay.
+#: A fork server may import these modules. Others, such as scikit-learn and torch's optimisers, read the
+#: clock, or draw ids or random numbers during their import. A forked run would then differ from its replay.
 _NEUTRAL_MODULES = ("numpy", "numpy.random", "torch", "roleml.essentials")
 
 #: the door of the server that `start_fork_server` has started
