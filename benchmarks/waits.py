@@ -47,6 +47,45 @@ for file in glob.glob("long/*/record.jsonl"):
     for line in open(file):
         json.loads(line)
 """
+SWEEP_OF_TORCH_RUNS = """\
+import json, sys
+from roleml.cli.main import main
+assert main(f"sweep study.yaml --seeds {sys.argv[1]} --jobs 2 --again -o swept".split()) == 0
+for seed in range(int(sys.argv[1])):
+    print("loss of seed", seed, json.load(open(f"swept/seed={seed}/run.json"))["result"]["test_loss"])
+"""
+LOOP_OF_TORCH_RUNS = """\
+import sys
+from roleml import federated
+for seed in range(int(sys.argv[1])):
+    run = federated.train("net.small", "rows.npz", clients=3, rounds=2, seed=seed, quiet=True)
+    print("loss of seed", seed, run.result["test_loss"])
+"""
+NET = """\
+from torch import nn
+def small():
+    return nn.Sequential(nn.Linear(20, 16), nn.ReLU(), nn.Linear(16, 2))
+"""
+BANK = """\
+import time
+import roleml.essentials as rml
+
+class Account(rml.Role, rml.Runnable):
+    def run(self):
+        time.sleep(1)
+        for _ in range(5):
+            self.call("other", "deposit")
+
+    @rml.Service(expand=True)
+    def deposit(self, caller):
+        print(f"paid by {caller} at {time.time():.6f}")
+"""
+TWO_ACCOUNTS = """\
+profiles:
+  - {name: a, roles: {account: bank.Account}, relationships: {other: [b/account]}}
+  - {name: b, roles: {account: bank.Account}, relationships: {other: [a/account]}}
+experiment: {clock: virtual, devices: {.*: {latency_ms: [1, 100]}}}
+"""
 
 
 class Pair(NamedTuple):
@@ -58,6 +97,8 @@ class Pair(NamedTuple):
     target: float | None
     #: The lines of their outputs that contain this text must be equal. None if the outputs differ anyway.
     same_lines: str | None = None
+    #: The command's time is divided by this number of items.
+    items: int = 1
 
 
 def roleml(words: str) -> list[str]:
@@ -128,9 +169,31 @@ def list_runs(scale: float) -> Iterator[Pair]:
     yield Pair("`roleml compare` / parsing the records", roleml("compare long"), parse, 2.9)
 
 
+def torch_sweep(scale: float) -> Iterator[Pair]:
+    """Train a tiny torch module with eight seeds."""
+    x = np.random.default_rng(0).normal(size=(600, 20)).astype(np.float32)
+    np.savez("rows.npz", x=x, y=(x[:, :3].sum(axis=1) > 0).astype(int))
+    Path("net.py").write_text(NET, encoding="utf-8")
+    study = "federated: {model: net.small, data: rows.npz, clients: 3, rounds: 2}"
+    Path("study.yaml").write_text(study, encoding="utf-8")
+    seeds = str(max(2, int(8 * scale)))
+    sweep, loop = ["-c", SWEEP_OF_TORCH_RUNS, seeds], ["-c", LOOP_OF_TORCH_RUNS, seeds]
+    yield Pair("a sweep of tiny torch runs / a loop over `federated.train`", sweep, loop, 2.9, "loss of seed")
+
+
+def seed_search(scale: float) -> Iterator[Pair]:
+    """Search two actors for faults, with 30 seeds on the virtual clock."""
+    Path("bank.py").write_text(BANK, encoding="utf-8")
+    Path("bank.yaml").write_text(TWO_ACCOUNTS, encoding="utf-8")
+    seeds = int(30 * scale)
+    search = roleml(f"sweep bank.yaml --seeds {seeds} --jobs 2 --again")
+    name = "one seed of a search for faults / `import numpy`"
+    yield Pair(name, search, ["-c", "import numpy"], 4.4, items=seeds)
+
+
 #: Each function gets the share of its full size.
 WORKS: dict[str, Callable[[float], Iterator[Pair]]] = {
-    work.__name__: work for work in (timestamps, json_table, first_command, list_runs)
+    work.__name__: work for work in (timestamps, json_table, first_command, list_runs, torch_sweep, seed_search)
 }
 
 
@@ -143,6 +206,7 @@ def _compared_lines(output: str, text: str) -> list[list[str]]:
 def measure(pair: Pair, turns: int) -> Row:
     results = [(run_python(pair.command), run_python(pair.baseline)) for _ in range(turns)]
     (own_s, output), (baseline_s, expected) = map(min, zip(*results, strict=True))
+    own_s /= pair.items
     row = at_most(pair.name, own_s / baseline_s, pair.target, f"{own_s:.2f} s / {baseline_s:.2f} s")
     if pair.same_lines is not None:
         lines = _compared_lines(output, pair.same_lines)

@@ -8,9 +8,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
+from roleml.shared.process_tree import is_running
 from roleml.simulation.virtual import caller
+from tests.actors import wait_until
 from tests.library.architectures.absent import rounds_of, simulate
 from tests.programs import ROOT, Program
 from tests.released.conftest import package_of  # noqa: F401  # a fixture
@@ -68,6 +71,17 @@ def test_a_signal_ends_the_program(number: signal.Signals, warm_python: str, tmp
         program.line_with("waiting")
         os.kill(program.pid, number)
         assert program.end() == -number
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has fork servers")
+def test_a_program_is_killed_with_its_watcher(warm_python: str) -> None:
+    program = f"import os; print(os.getpid(), flush=True); {WAIT}"
+    environment = {"OMP_NUM_THREADS": "1"}
+    with subprocess.Popen([warm_python, "-c", program], stdout=subprocess.PIPE, env=environment) as started:
+        process = psutil.Process(int(started.stdout.readline()))
+        process.parent().kill()
+        assert started.wait() == -signal.SIGKILL
+        wait_until(lambda: not is_running(process.pid, "server.py"))
 
 
 def test_programs_begin_with_numpy_but_draw_different_numbers(warm_python: str) -> None:
