@@ -193,7 +193,8 @@ def seed_search(scale: float) -> Iterator[Pair]:
 
 #: Each function gets the share of its full size.
 WORKS: dict[str, Callable[[float], Iterator[Pair]]] = {
-    work.__name__: work for work in (timestamps, json_table, first_command, list_runs, torch_sweep, seed_search)
+    work.__name__: work
+    for work in (timestamps, json_table, first_command, list_runs, torch_sweep, seed_search)
 }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import signal
 import sys
@@ -19,7 +20,7 @@ pytestmark = [pytest.mark.posix, pytest.mark.slow, pytest.mark.cold_starts]
 CAN_FORK = sys.platform == "linux"
 SERVER = "roleml.cli.sweep.fork_server"
 ROLES = """
-import atexit, json, os, random, signal, sys, time, uuid
+import atexit, gzip, json, os, random, signal, sys, tempfile, time, uuid
 from pathlib import Path
 
 os.environ["OPENBLAS_NUM_THREADS"] = "2"
@@ -41,14 +42,17 @@ class Probe(rml.Role, rml.Runnable):
         getattr(self, self.does)()
 
     def describe(self):
-        left_open.append(open(f"unclosed-{self.ctx.seed}.txt", "w"))
+        sys.left_open = open(f"unclosed-{self.ctx.seed}.txt", "w")
+        sys.left_open.write("the last line")
+        left_open.append(gzip.open(f"unclosed-{self.ctx.seed}.gz", "wt"))
         left_open[0].write("the last line")
+        left_open.append(tempfile.TemporaryDirectory(prefix="scratch", dir="."))
         atexit.register(print, "at the exit")
         seen = {
             "place": [os.getcwd(), sys.argv, sys.path, sys.modules["__main__"].__spec__.name],
             "variables": {name: value for name, value in os.environ.items() if name != "ROLEML_FORK"},
             "files": sorted(os.listdir("/dev/fd")),
-            "streams": [(each.encoding, each.errors, each.line_buffering) for each in (sys.stdout, sys.stderr)],
+            "streams": [(it.encoding, it.errors, it.line_buffering) for it in (sys.stdout, sys.stderr)],
             "threads": [each["num_threads"] for each in threadpoolctl.threadpool_info()],
             "leads_session": os.getsid(0) == os.getpid(),
         }
@@ -109,6 +113,8 @@ def test_a_forked_run_sees_the_same_as_a_new_interpreter_and_shares_nothing(tmp_
     assert first[0] == first[-1]  # the run itself has imported the module
     assert set(first).isdisjoint(second)
     assert (tmp_path / "unclosed-1.txt").read_text() == "the last line"
+    assert gzip.decompress((tmp_path / "unclosed-1.gz").read_bytes()) == b"the last line"
+    assert not list(tmp_path.glob("scratch*"))
     assert (tmp_path / "swept/seed=1/run.log").read_text().endswith("at the exit\n")
 
 
@@ -156,7 +162,9 @@ def test_a_run_that_exits_or_is_killed_fails_alone(tmp_path: Path) -> None:
     code, output = run_program(tmp_path, "roleml", "sweep", "app.yaml", "--set", "does=exit,die,tick")
     assert code == 1, output
     assert ["does=exit,seed=0 failed" in output, "does=die,seed=0 failed" in output] == [True, True]
-    assert facts_in((tmp_path / "runs/sweep-app/does=tick,seed=0/run.log").read_text())["is_forked"] == CAN_FORK
+    assert (
+        facts_in((tmp_path / "runs/sweep-app/does=tick,seed=0/run.log").read_text())["is_forked"] == CAN_FORK
+    )
 
 
 def have_ended(processes: list[psutil.Process]) -> bool:
