@@ -34,12 +34,15 @@ left_open = []
 
 
 class Probe(rml.Role, rml.Runnable):
+    metrics = rml.Metrics()
+
     def __init__(self, does="describe"):
         super().__init__()
         self.does = does
 
     def run(self):
         getattr(self, self.does)()
+        self.metrics.log(0, accuracy=1.0)
 
     def describe(self):
         sys.left_open = open(f"unclosed-{self.ctx.seed}.txt", "w")

@@ -6,7 +6,6 @@ empty. The second is the descriptor of its socket.
 
 from __future__ import annotations
 
-import atexit
 import ctypes
 import gc
 import importlib
@@ -154,19 +153,9 @@ def run(first: str, *rest: str) -> None:
         runpy.run_path(os.path.abspath(first), run_name="__main__")
 
 
-def end(codes: list[int]) -> None:
-    """End after the threads and `atexit`. Python would take a second to free what the server has imported."""
-    if codes:  # otherwise, there was an exception
-        for each in (sys.stdout, sys.stderr):
-            if not each.closed:
-                each.flush()
-        os._exit(*codes)
-
-
 def main() -> None:
     del sys.path[0]
-    codes: list[int] = []
-    atexit.register(end, codes)  # the first one is called last
+    quick_exit = fork_server.QuickExit()
     roleml_folder, door = sys.argv[1:]
     import_packages(roleml_folder)
     sys.executable, *arguments = fork_programs(door)
@@ -174,13 +163,8 @@ def main() -> None:
         spawn.set_executable(sys.executable)
     if "OMP_NUM_THREADS" not in os.environ:
         use_all_cores()
-    try:
+    with quick_exit:
         run(*arguments)
-    except SystemExit as wish:
-        if wish.code is None or isinstance(wish.code, int):
-            codes.append(wish.code or 0)
-        raise
-    codes.append(0)
 
 
 if __name__ == "__main__":

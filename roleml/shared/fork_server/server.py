@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 import importlib
 import io
@@ -14,12 +15,47 @@ import sys
 import tempfile
 import warnings
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, NoReturn, TextIO
 
 #: The most descriptors that a program can inherit from its stand-in.
 MOST_DESCRIPTORS = 200
+
+
+class QuickExit:
+    """The end of a program without Python's cleanup, which would take a second to free the server's imports.
+
+    Create it before those imports, so that it follows all other exit functions, and run the program in its
+    context. After an exception, Python ends as usual.
+
+    Args:
+        last_step: called immediately before the quick exit.
+    """
+
+    def __init__(self, last_step: Callable[[], object] = lambda: None) -> None:
+        #: the program's exit code, once it has returned or called `sys.exit` with a number
+        self.code: int | None = None
+        self._last_step = last_step
+        atexit.register(self._exit)
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if error is None:
+            self.code = 0
+        elif isinstance(error, SystemExit) and isinstance(error.code, int | None):
+            self.code = error.code or 0
+
+    def _exit(self) -> None:
+        if self.code is None:
+            return
+        self._last_step()
+        for stream in (sys.stdout, sys.stderr):
+            if not stream.closed:
+                stream.flush()
+        os._exit(self.code)
 
 
 def import_modules(names: Iterable[str]) -> None:
