@@ -239,7 +239,7 @@ def _open_standard_stream(number: int, of_server: TextIO) -> TextIO:
     """Open a stream as Python does at its start. The server's object describes another kind of file."""
     is_direct = bool(number and os.environ.get("PYTHONUNBUFFERED"))
     file: Any = open(number, "wb" if number else "rb", buffering=0 if is_direct else -1, closefd=False)  # noqa: SIM115
-    by_lines = number == 2 or file.isatty()
+    by_lines = not is_direct and (number == 2 or file.isatty())
     return io.TextIOWrapper(
         file, of_server.encoding, of_server.errors, line_buffering=by_lines, write_through=is_direct
     )
