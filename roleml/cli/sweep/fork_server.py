@@ -58,10 +58,7 @@ def _fork_runs(door: socket.socket, modules: list[str], clock: str) -> list[str]
 def _finalize_objects_of_run() -> None:
     """Do the part of Python's cleanup that has lasting effects, such as completing files left open."""
     logging.shutdown()
-    for each in gc.get_objects():  # the server's objects are frozen, and not among these
-        if issubclass(type(each), io.IOBase):
-            with suppress(OSError, ValueError):  # it is closed
-                each.flush()
+    _flush_open_files()
     sys.stdout.flush()
     sys.stderr.flush()
     sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__  # a replacement may need the user's variables
@@ -69,10 +66,19 @@ def _finalize_objects_of_run() -> None:
     gc.collect()
     for module in reversed(user_sources().values()):
         variables = vars(module)
-        while variables:
-            variables.popitem()  # the last one first, since its destructor may need the others
-    gc.collect()
+        for name in reversed(list(variables)):  # the last one first, since its destructor may need the others
+            if not name.startswith("__"):
+                variables.pop(name, None)
     ctypes.CDLL(None).fflush(None)  # the output of compiled code
+
+
+def _flush_open_files() -> None:
+    """Flush all files. There are far fewer types than objects, and the check of a type is slow."""
+    objects = gc.get_objects()
+    kinds = {kind for kind in set(map(type, objects)) if issubclass(kind, io.IOBase)}
+    for file in [each for each in objects if type(each) in kinds]:
+        with suppress(OSError, ValueError):  # it is closed
+            file.flush()
 
 
 if __name__ == "__main__":
