@@ -122,6 +122,14 @@ def detach_from_parent(stdout: int, stderr: int, keep: Collection[int]) -> None:
     rng_state.seed(os.urandom(16).hex())
 
 
+def has_files_open_for_writing() -> bool:
+    """Return True if this process can write to a file or pipe, apart from its standard streams."""
+    return any(
+        not target.startswith("socket:") and not _is_private_after_reopening(descriptor, target)
+        for descriptor, target in _open_descriptors().items()
+    )
+
+
 def _open_descriptors() -> dict[int, str]:
     """Map each open descriptor to its path, except the standard streams and devices like /dev/null."""
     targets = {}

@@ -57,13 +57,16 @@ def _fork_runs(door: socket.socket, modules: list[str], clock: str) -> list[str]
 
 def _finalize_objects_of_run() -> None:
     """Do the part of Python's cleanup that has lasting effects, such as completing files left open."""
+    from roleml.simulation.forking import has_files_open_for_writing
+
     logging.shutdown()
-    _flush_open_files()
+    if has_files_open_for_writing():  # with torch, these searches take longer than a small run
+        _flush_open_files()
+        gc.collect()
     sys.stdout.flush()
     sys.stderr.flush()
     sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__  # a replacement may need the user's variables
     threading.excepthook = lambda _: None  # so may the user's daemon threads
-    gc.collect()
     for module in reversed(user_sources().values()):
         variables = vars(module)
         for name in reversed(list(variables)):  # the last one first, since its destructor may need the others
