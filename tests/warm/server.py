@@ -120,7 +120,7 @@ def move_into_huge_pages() -> None:
 
 def fork_programs(door: str) -> list[str]:
     """Return a stand-in's command in a new process, which has obeyed Python's own variables."""
-    command = fork_server.fork_programs(socket.socket(fileno=int(door)), sys.stdin)
+    command = fork_server.fork_programs(socket.socket(fileno=int(door)), sys.stdin.fileno())
     sys.path[:0] = [os.path.abspath(each) for each in os.getenv("PYTHONPATH", "").split(os.pathsep) if each]
     for stream in (sys.stdin, sys.stdout):
         errors = "replace" if "PYTHONIOENCODING" in os.environ else "surrogateescape"

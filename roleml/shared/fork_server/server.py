@@ -80,7 +80,7 @@ def freeze_objects() -> None:
     gc.enable()
 
 
-def fork_programs(door: socket.socket, *pipes: TextIO) -> list[str]:
+def fork_programs(door: socket.socket, *pipes: int) -> list[str]:
     """Fork for each stand-in that comes to the door. Return its command, in the process of the program.
 
     That process has its own session and random numbers, and the stand-in's descriptors, folder and
@@ -107,10 +107,10 @@ def fork() -> int:
 # in the server
 
 
-def _fork_watchers(door: socket.socket, pipes: Iterable[TextIO]) -> socket.socket:
+def _fork_watchers(door: socket.socket, pipes: Iterable[int]) -> socket.socket:
     """Return the connection of each stand-in, in a new process."""
     while True:
-        if select.select([door, *pipes], [], [])[0] != [door]:
+        if select.select([door.fileno(), *pipes], [], [])[0] != [door.fileno()]:
             _end_after_children()
         with suppress(ChildProcessError):  # this way, `time` also counts the programs
             while os.waitpid(-1, os.WNOHANG)[0]:
