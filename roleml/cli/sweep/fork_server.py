@@ -1,6 +1,6 @@
 """The fork server of a sweep: `python -m roleml.cli.sweep.fork_server DOOR MODULES CLOCK`.
 
-`DOOR` is the descriptor of its socket, and `MODULES` that of a file with the names to import. With the
+`DOOR` is the descriptor of its socket, and `MODULES` is a file descriptor for the names to import. With the
 `CLOCK` "virtual", it starts a second server, for the runs' processes with that clock.
 """
 

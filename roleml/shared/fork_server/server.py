@@ -176,7 +176,7 @@ def _watch(pid: int, connection: socket.socket) -> NoReturn:
     """Pass signals from the stand-in to the program, and the exit code back."""
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):  # as when systemd stops all processes
         signal.signal(number, signal.SIG_IGN)
-    # This needs no thread, since those of the virtual clock cannot wait for a socket.
+    # This needs no thread, since the virtual clock's threads cannot wait for a socket.
     child_signals, wakeup = socket.socketpair()
     wakeup.setblocking(False)
     signal.set_wakeup_fd(wakeup.fileno())
