@@ -67,7 +67,8 @@ def _modules_to_import() -> list[str]:
         if package != "roleml" and package not in LIBRARIES:
             continue
         spec = getattr(module, "__dict__", {}).get("__spec__")  # a lazy module would import itself on getattr
-        has_file = spec is not None and spec.name == name and spec.has_location
-        if has_file and (package == "roleml" or is_installed(spec.origin)):
+        if spec is None or spec.name != name or not spec.has_location:  # it is an alias, or has no file
+            continue
+        if package == "roleml" or is_installed(spec.origin):
             names.append(name)
     return [*names, *_MODULES_OF_RUNS]
