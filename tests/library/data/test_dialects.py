@@ -144,6 +144,23 @@ def test_random_tables_have_the_values_that_were_written(way, tmp_path: Path) ->
     assert way is None or sum(way) > 25 * 100
 
 
+def test_a_wide_table_is_parsed_in_blocks_of_a_thousand_rows(tmp_path: Path, monkeypatch) -> None:
+    values = np.random.default_rng(0).uniform(1, 9, (2500, 50)).round(2)
+    file = tmp_path / "wide.csv"
+    np.savetxt(file, values, "%.2f", ",", header=",".join(f"x{at:03}" for at in range(50)), comments="")
+    block_rows = []
+
+    def read_block(text, *args, **options):
+        block_rows.append(text.count("\n"))
+        return csv_blocks.read_block(text, *args, **options)
+
+    monkeypatch.setattr(delimited, "read_block", read_block)
+    monkeypatch.setattr(delimited, "_BLOCK_CHARACTERS", 25_000)  # holds only 100 rows
+    table = table_of(file)
+    np.testing.assert_array_equal(np.stack([table.values(name) for name in table.columns], axis=1), values)
+    assert max(block_rows) == pytest.approx(1000, abs=1)
+
+
 def plain(folder, changes, delimiter=","):
     """Write 300 rows, and replace some lines, by their number."""
     lines = ["x,n,label", *(f"{at}.5,{at},{'ab'[at % 2]}" for at in range(300))]

@@ -74,8 +74,18 @@ def _reader_for(file: TextFile, options: ReadOptions, *, checks_size: bool) -> _
     csv.field_size_limit(max(csv.field_size_limit(), LIMITS["line length"].most))  # for long texts
     literal = delimiter == "\t" and any(map(_QUOTATION.search, file.lines_with('"')))
     escaped = not literal and _has_escapes(file, delimiter)
-    size = max(_BLOCK_CHARACTERS, sum(map(len, first_lines)))  # a block of a wide table still has many rows
+    size = _block_size(first_lines)
     return _CsvReader(file, delimiter, size, literal, escaped, bool(sep_line), options.skips_bad_lines)
+
+
+def _block_size(first_lines: Sequence[str]) -> int:
+    """Return the number of characters to parse at once, given a file's first 100 lines.
+
+    Each column of a block has a fixed cost. So a block of a wide table has 1,000 rows, unless those take too
+    much memory, and at least 100.
+    """
+    hundred_rows = sum(map(len, first_lines))
+    return max(_BLOCK_CHARACTERS, hundred_rows, min(10 * hundred_rows, 16 * _BLOCK_CHARACTERS))
 
 
 def _check_estimated_size(path: Path, first_lines: Sequence[str], delimiter: str | None) -> None:
