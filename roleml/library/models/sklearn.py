@@ -182,7 +182,8 @@ class MLPClassifierModel:
 
     def state_dict(self) -> dict[str, Any]:
         """Return copies of the parameters and the SGD momentum buffers, for a checkpoint."""
-        return {"params": self.get_params(), "velocities": copy.deepcopy(self._velocities)}
+        velocities = self._velocities if self.__network.momentum else None  # or else no step reads them
+        return {"params": self.get_params(), "velocities": copy.deepcopy(velocities)}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Restore the parameters and the SGD momentum buffers from a checkpoint."""

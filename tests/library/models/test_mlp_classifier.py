@@ -389,3 +389,14 @@ def test_velocities_that_do_not_fit_are_refused_when_they_are_loaded(kept: slice
     state = model.state_dict()
     with pytest.raises(ValueError, match=text):
         model.load_state_dict({**state, "velocities": state["velocities"][kept]})
+
+
+def test_a_model_without_momentum_saves_only_its_weights_and_continues_exactly() -> None:
+    model, resumed = small(momentum=0), small(momentum=0)
+    model.train(batches())
+    state = model.state_dict()
+    assert state["velocities"] is None
+    resumed.load_state_dict(state)
+    assert resumed.train(batches()) == model.train(batches())
+    for name, array in model.get_params().items():
+        assert resumed.get_params()[name].tobytes() == array.tobytes()
