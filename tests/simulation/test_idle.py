@@ -18,6 +18,7 @@ import roleml.essentials as rml
 from roleml.core.actor.elements import ElementInstance
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.algorithms import Algorithm
+from roleml.library.models.parameters import size_of
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.memory import Memory
 from roleml.messaging.envelope import Kind
@@ -156,10 +157,17 @@ def actors() -> Iterator[Actors]:
 
 
 class Clients:
-    """Trainers whose models are freed as soon as they are idle."""
+    """Trainers whose models are freed, by default as soon as they are idle."""
 
-    def __init__(self, actors: Actors, cls: type[EpochTrainer], model: type[Any], number: int = 1) -> None:
-        self.idle = IdleModels(NONE_STAYS)
+    def __init__(
+        self,
+        actors: Actors,
+        cls: type[EpochTrainer],
+        model: type[Any],
+        number: int = 1,
+        limit_mb: float = NONE_STAYS,
+    ) -> None:
+        self.idle = IdleModels(limit_mb)
         self.roles = [cls() for _ in range(number)]
         for i, role in enumerate(self.roles):
             actor = actors.make(f"client{i}", {"trainer": role})
@@ -190,6 +198,18 @@ def test_the_model_of_a_failed_handler_is_freed(actors: Actors) -> None:
         clients.server.call_task(at("client0/trainer"), "fail").result(DEADLINE_S)
     # Models are freed after each handler. The thread of the failed one may still have the error.
     wait_until(lambda: clients.train(1) and clients.resident(0) is None)
+
+
+@pytest.mark.parametrize(("models_in_limit", "stays"), [(1.5, True), (0.5, False)])
+def test_a_model_that_cannot_drop_its_weights_goes_to_a_file_only_beyond_the_limit(
+    actors: Actors, models_in_limit: float, stays: bool
+) -> None:
+    limit_mb = models_in_limit * size_of(Saved().state_dict()) / 1e6
+    clients = Clients(actors, EpochTrainer, Saved, limit_mb=limit_mb)
+    clients.train(update=Saved().get_params())
+    assert clients.roles[0].replaced_params
+    assert (clients.resident() is not None) is stays
+    clients.idle.close()
 
 
 class Drawing(Saved):

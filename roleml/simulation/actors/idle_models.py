@@ -4,8 +4,8 @@ Each simulated client has its own model, but only a few clients work at a time. 
 take more memory than the limit, the oldest are freed: their state is saved in a file, and loaded when the
 role's element is used again.
 
-Files take time. Parameters that the next task replaces are dropped instead, which takes no time. So fewer of
-these models stay in memory.
+Files take time. A `Freeable` model drops the parameters that the next task replaces instead, which takes no
+time. So fewer of these models stay in memory.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class _IdleModel(NamedTuple):
     #: a role, or the training of a client in a group
     role: object
     nbytes: int
-    #: true if the next task replaces parameters
+    #: true if the model can drop parameters, since the next task replaces them
     replaced: bool
 
 
@@ -140,9 +140,8 @@ class IdleModels:
             nbytes = self._freeable_bytes(element)
             if nbytes:
                 # no task follows the last one, so a model that is saved at the end needs its parameters
-                replaced = (
-                    attribute == "model" and bool(_replaced_params(role)) and not element.is_read_at_end
-                )
+                may_drop = is_instance(element.resident, Freeable) and not element.is_read_at_end
+                replaced = may_drop and attribute == "model" and bool(_replaced_params(role))
                 self._mark_idle(element, _IdleModel(role, nbytes, replaced))
         self._free_oldest()
 
