@@ -2,7 +2,7 @@
 
 Each actor has one file, which each checkpoint replaces as a whole. It holds the state of the roles and
 elements, the last results of the tasks, and the random number generators of the process. It holds data only;
-reading it runs no code. Its last four bytes are a checksum of the others.
+reading it runs no code. `checkpoint_file` describes its bytes.
 """
 
 from __future__ import annotations
@@ -20,29 +20,26 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from roleml.core.actor import rng_state
+from roleml.core.actor.checkpoint_file import FORMAT, read_frame, write_frame
 from roleml.core.actor.elements import ElementInstance
 from roleml.core.actor.idempotency import Idempotency, TaskName
 from roleml.core.actor.unsaved import Unsaved, warn_of_unsaved_handlers
 from roleml.core.logs import warn_once
 from roleml.core.role.types import Stateful
 from roleml.messaging.codec import Body, Codec
-from roleml.messaging.codec.frame import start_of_buffers
 from roleml.messaging.exceptions import DecodeError, EncodeError
 from roleml.shared.accounting.scopes import current_scope
-from roleml.shared.crc import crc32
 from roleml.shared.errors import RoleMLError
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.forks import renew_locks, warn_once_among_siblings
 from roleml.shared.paths import exists
-from roleml.shared.replacing import replacing
-from roleml.shared.spool import belongs_on_disk, spool
+from roleml.shared.replacing import sync_folder
 from roleml.shared.stop_limit import stop_limit
 from roleml.shared.system_errors import explain, require_writable
 
 logger = logging.getLogger("roleml.actor")
 
-FORMAT = 2
 UNCHECKED_FORMAT = 1  # the same content without a checksum
-CHECKSUM_BYTES = 4
 BEGIN_ANEW = "restore the file from a copy, or delete it to start again"
 SUFFIX = ".checkpoint"
 
@@ -105,7 +102,7 @@ class Checkpoints:
         self._kept: dict[str, int] = {}
         self._numbers = itertools.count(1)
         self._random: Mapping[str, Any] = {}
-        self._found: dict[str, Any] | None = None
+        self._survived: list[tuple[str, str]] = []
         self._closed = False
         self._belongs_to_parent = False
         self._unsaved = Unsaved()
@@ -117,7 +114,7 @@ class Checkpoints:
             except OSError as e:
                 raise self._unwritable(e) from e
         if self.path is not None and exists(self.path):
-            self._found = self._read(self.path, resume)
+            self._read(self.path, resume)
 
     @property
     def enabled(self) -> bool:
@@ -134,19 +131,20 @@ class Checkpoints:
 
         The last process made progress with them, so they are not the reason for its end.
         """
-        if self._found is None or self._found["starts"]:
-            return []
-        return list(self._found["running"])
+        return list(self._survived)
 
     def start(self) -> None:
         """Take over the checkpoint, once the actor has its name at the broker.
 
-        Counts the start in the file.
+        Until the next checkpoint, no later process finds that a task has `survived`.
         """
-        if self.path is not None and self._found is not None:
-            self._found["starts"] += 1
-            self._write(self.path, self._found)
-            self._found = None
+        if self.path is None or not self._survived:
+            return
+        try:
+            _resume_mark(self.path).touch()
+        except OSError as e:
+            raise self._unwritable(e) from e
+        sync_folder(self.path.parent)
 
     def close(self) -> None:
         """Make no more checkpoints. Handlers that still run were abandoned, and may fail because of it."""
@@ -234,7 +232,6 @@ class Checkpoints:
                 "format": FORMAT,
                 "actor": self._actor,
                 "saved": time.strftime("%Y-%m-%d %H:%M:%S"),
-                "starts": 0,
                 "running": self._once.running,
                 "roles": roles,
                 "random": rng_state.capture(),
@@ -242,6 +239,8 @@ class Checkpoints:
             with stop_limit.paused():
                 self._write(self.path, content)
             self._kept.update(new)
+            with contextlib.suppress(OSError):  # a mark that stays only lets one more crash count
+                delete_file(_resume_mark(self.path))
 
     def forget(self, name: str) -> None:
         """Forget the state and the results of a role that was removed, also in the file."""
@@ -355,19 +354,14 @@ class Checkpoints:
             raise CheckpointError(f"the state of actor {self._actor} cannot be saved: {e}") from e
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
-            with replacing(path, only_writer=True) as draft, draft.open("wb") as file:
-                checksum = 0
-                for part in body.parts():
-                    file.write(part)
-                    checksum = crc32(part, checksum)
-                file.write(checksum.to_bytes(CHECKSUM_BYTES, "big"))
+            write_frame(path, body)
         except OSError as e:
             raise self._unwritable(e) from e
 
     def _unwritable(self, error: OSError) -> CheckpointError:
         return CheckpointError(f"the checkpoint of actor {self._actor} cannot be written: {explain(error)}")
 
-    def _read(self, path: Path, resume: bool) -> dict[str, Any]:
+    def _read(self, path: Path, resume: bool) -> None:
         content = _read_content(path, self._actor, self._codec)
         if not resume:
             raise CheckpointError(
@@ -380,17 +374,14 @@ class Checkpoints:
         self._random = content["random"]
         for part in self._waiting.values():
             self._once.restore(part["answers"])
-        return content
+        was_resumed = exists(_resume_mark(path)) or content.get("starts")  # formats 1 and 2 count the starts
+        if not was_resumed:
+            self._survived = content["running"]
 
 
-def _private_copy(path: Path) -> memoryview:
-    """Return the content of a checkpoint. A large one is copied to a temporary file, instead of to memory."""
-    if belongs_on_disk(path.stat().st_size):
-        with path.open("rb") as file:
-            copied = spool(iter(partial(file.read, 1 << 20), b""), start_of_buffers(file.peek()))
-        if copied is not None:
-            return copied.view()
-    return memoryview(path.read_bytes())
+def _resume_mark(path: Path) -> Path:
+    """Return the path of an empty file that shows that a process has resumed from this checkpoint."""
+    return path.with_suffix(".resumed")
 
 
 def _nothing() -> None:
@@ -405,14 +396,12 @@ def read_saved_roles(folder: Path, actor: str) -> Mapping[str, Any]:
 
 def _read_content(path: Path, actor: str, codec: Codec) -> dict[str, Any]:
     try:
-        file = _private_copy(path)
+        frame, checked = read_frame(path)
     except OSError as e:
         raise CheckpointError(f"the checkpoint {path} cannot be read: {e}") from e
     damaged = CheckpointError(f"{path} is damaged, or not a checkpoint; {BEGIN_ANEW}")
-    frame, checksum = file[:-CHECKSUM_BYTES], file[-CHECKSUM_BYTES:]
-    checked = crc32(frame) == int.from_bytes(checksum, "big")
     try:
-        body = Body.from_frame(frame if checked else file)
+        body = Body.from_frame(frame)
     except DecodeError as e:
         raise damaged from e
     try:
@@ -422,7 +411,7 @@ def _read_content(path: Path, actor: str, codec: Codec) -> dict[str, Any]:
     known = content.get("format") if isinstance(content, dict) else None
     if not checked and known != UNCHECKED_FORMAT:
         raise damaged
-    if known not in (UNCHECKED_FORMAT, FORMAT):
+    if known not in range(UNCHECKED_FORMAT, FORMAT + 1):
         raise CheckpointError(
             f"{path} is not a checkpoint that this version of RoleML reads: use the version that "
             "created it, or delete the file to start again"

@@ -121,7 +121,6 @@ def _open_checkpoints(client: ClientRecord, config: Mapping[str, Any]) -> Checkp
     elements = _CheckpointedElements(client.workloads)
     roles = {name: workload.role for name, workload in client.workloads.items()}
     checkpoints = Checkpoints(folder, config["name"], roles, elements, resume=bool(config.get("resume")))
-    checkpoints.start()
     for role_name in client.workloads:
         checkpoints.restore(role_name)
     return checkpoints

@@ -17,7 +17,8 @@ import numpy as np
 import pytest
 
 from roleml.core.actor import idempotency
-from roleml.core.actor.checkpoints import CHECKSUM_BYTES, CheckpointError, Checkpoints
+from roleml.core.actor.checkpoint_file import CHECKSUM_BYTES, read_frame
+from roleml.core.actor.checkpoints import CheckpointError, Checkpoints
 from roleml.core.actor.elements import Elements
 from roleml.core.actor.idempotency import TaskName
 from roleml.core.context import RoleInstanceID
@@ -125,7 +126,7 @@ def start(actors: Actors, folder: Path, role: Role | None = None, **more: Any) -
 
 
 def content(folder: Path, actor: str = "A") -> Any:
-    return Codec().decode(Body.from_frame((folder / f"{actor}.checkpoint").read_bytes()[:-CHECKSUM_BYTES]))
+    return Codec().decode(Body.from_frame(read_frame(folder / f"{actor}.checkpoint")[0]))
 
 
 # saving
