@@ -75,7 +75,7 @@ class Outcome:
         """The content of the run's folder, which is read once. Raises ValueError if there is no folder."""
         if self.run is None:
             raise ValueError("the run was not recorded; pass a folder as 'record'")
-        return Reader(self.run.folder).read()
+        return Reader(self.run.folder, keeps_steps=True).read()
 
     @property
     def total_bytes(self) -> int | None:

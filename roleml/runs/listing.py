@@ -8,14 +8,15 @@ from contextlib import suppress
 
 from roleml.runs.compare.comparison import Group, columns_as_options, comparable_configs
 from roleml.runs.compare.differences import MISSING, differences, setting_title
-from roleml.runs.compare.recorded_run import RecordedRun, parse_run, read_run
+from roleml.runs.compare.recorded_run import RecordedRun, read_run, to_recorded_run
 from roleml.runs.compare.table import align_columns
 from roleml.runs.compare.versions import align_versions
 from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places
+from roleml.runs.reading.reader import Run as StoredRun
 from roleml.runs.reading.scores import HIDDEN, is_hidden
 from roleml.runs.run import Run, may_have_old_losses
-from roleml.runs.score_cache import Part, read_cache, stamp_of, write_cache
+from roleml.runs.score_cache import Part, read_cache, write_cache
 from roleml.shared.paths import exists
 from roleml.shared.printable import LONGEST_NAME, LONGEST_TITLE, printable, shortened
 from roleml.shared.usage import CommandError
@@ -30,6 +31,8 @@ def table(runs: Sequence[Run]) -> str:
     times = ["simulated time"]
     for run, differs in zip(runs, settings, strict=True):
         rounds, best, simulated = read_cache(run, Part.LIST_CELLS) or _read_progress_cells(run)
+        if exists(run.folder / "statistics.json"):
+            rounds, best = "", "(a statistics run)"
         rows.append([run.id, str(shown_path(run.folder)), run.state, rounds, best, differs])
         times.append(simulated if run.is_virtual else "")
     if any(run.is_virtual for run in runs):
@@ -42,16 +45,20 @@ def table(runs: Sequence[Run]) -> str:
     return lines
 
 
-def cache_scores(run: Run) -> None:
-    """Store what lists and comparisons need of an ended run. If that fails, they only take longer."""
+def cache_scores(stored: StoredRun) -> None:
+    """Store what lists and comparisons need of an ended run. If that fails, they only take longer.
+
+    This does nothing unless the run comes from a `Reader` that `keeps_steps`.
+    """
+    run = stored.description
+    if run is None or not stored.stamp:
+        return
     if run.state == "running" or may_have_old_losses(run):  # each reader converts such losses
         return
-    with suppress(OSError, CommandError, OverflowError):  # a result may be an int beyond all floats
-        stamp = stamp_of(run)
-        recorded = parse_run(run.folder)
-        write_cache(
-            run, stamp, {Part.LIST_CELLS: _progress_cells(recorded), Part.CURVES: recorded.to_plain()}
-        )
+    with suppress(OSError, OverflowError):  # a result may be an int beyond all floats
+        recorded = to_recorded_run(stored)
+        parts = {Part.LIST_CELLS: _progress_cells(recorded), Part.CURVES: recorded.to_plain()}
+        write_cache(run, stored.stamp, parts)
 
 
 def _read_progress_cells(run: Run) -> tuple[str, str, str]:
@@ -64,8 +71,6 @@ def _read_progress_cells(run: Run) -> tuple[str, str, str]:
 
 def _progress_cells(recorded: RecordedRun) -> tuple[str, str, str]:
     """Return three table cells for a run: the rounds done, its best score, and its simulated time."""
-    if exists(recorded.folder / "statistics.json"):
-        return "", "(a statistics run)", recorded.simulated
     steps = [step for name in recorded.main for step in recorded.curves[name]]
     metric = recorded.ranking_metric()
     best = ""

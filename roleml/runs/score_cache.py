@@ -21,7 +21,7 @@ from roleml.runs.folder import NOTES, OUTCOME, SCORE_CACHE
 from roleml.runs.run import Run
 from roleml.shared.replacing import replace_text
 
-_SOURCES = (RECORD, LOGS, ACTORS, GAPS, NOTES, OUTCOME, "statistics.json")
+_SOURCES = (RECORD, LOGS, ACTORS, GAPS, NOTES, OUTCOME)
 
 
 class Part(IntEnum):

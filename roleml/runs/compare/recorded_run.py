@@ -15,6 +15,7 @@ from roleml.library.recorder.entries import (
     OF_THE_WORK,
     RECORD,
 )
+from roleml.library.recorder.record import gaps_of
 from roleml.library.rounds.metrics import MODES, OWN, Mode, for_model, mode_of
 from roleml.library.rounds.results.stopping import Goal
 from roleml.runs.finding import find_folder, runs_in
@@ -23,6 +24,7 @@ from roleml.runs.natural_order import in_order
 from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.reading.curves import Curves
 from roleml.runs.reading.reader import Reader
+from roleml.runs.reading.reader import Run as StoredRun
 from roleml.runs.reading.scores import is_series_entry
 from roleml.runs.run import Run
 from roleml.runs.score_cache import Part, read_cache
@@ -186,15 +188,15 @@ def read_run(folder: Path) -> RecordedRun:
             run = Run.read(folder)
             if (plain := read_cache(run, Part.CURVES)) is not None:
                 return RecordedRun.of_plain(run, plain)
-    return parse_run(folder)
-
-
-def parse_run(folder: Path) -> RecordedRun:
-    """Work like `read_run`, but ignore the cache of the run's scores."""
     try:
         stored = Reader(folder, for_comparison=True).read()
     except (OSError, ValueError) as error:
         raise CommandError(str(error), of=error) from error
+    return to_recorded_run(stored)
+
+
+def to_recorded_run(stored: StoredRun) -> RecordedRun:
+    """Return what a comparison needs of a run that was read with its description and each step."""
     run = stored.description
     collector = stored.digest.exact_curves
     assert run is not None
@@ -221,16 +223,16 @@ def parse_run(folder: Path) -> RecordedRun:
     else:
         main = [*logged, *only_in_result]
     return RecordedRun(
-        folder,
+        stored.folder,
         run.settings,
         curves,
         main,
         run,
-        stored.gaps,
+        gaps_of(stored.folder),  # without those of the notes and the account, which only a report needs
         role,
         collector.in_rounds,
         stored.caveats,
-        stored.simulated,
+        stored.simulated if stored.is_virtual else "",
         stored.digest.personal_round is not None,
     )
 

@@ -12,7 +12,6 @@ from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import CHOSEN_STEP, PARTICIPANTS, SECONDS, STEPS, Entry, leading_role
@@ -196,13 +195,20 @@ class _ExactValues:
 
 
 class Curves:
-    """A collector of the numbers in a record. With `exact` it gives `means` and `steps`, else `charts`."""
+    """A collector of the numbers in a record."""
 
-    def __init__(self, *, exact: bool = True) -> None:
-        """Start without any metrics. Without `exact`, the memory does not grow with the length of a run."""
-        self._exact = exact
-        #: by role and metric: `_ExactValues` with `exact`, or else `Values`
-        self._values: defaultdict[tuple[str, str], Any] = defaultdict(_ExactValues if exact else Values)
+    def __init__(self, *, exact: bool = True, has_charts: bool = False) -> None:
+        """Start without any metrics.
+
+        Args:
+            exact: collect for `means` and `steps`. Only then does the memory grow with the length of a run.
+            has_charts: collect for `charts`.
+        """
+        self.is_exact = exact
+        self._has_charts = has_charts
+        #: both by role and metric
+        self._exact_values = defaultdict[tuple[str, str], _ExactValues](_ExactValues)
+        self._chart_values = defaultdict[tuple[str, str], Values](Values)
         #: the step and the numbers of the last test of a chosen model, by its source
         self._tests: dict[RoleInstanceID, tuple[float, dict[str, float]]] = {}
         #: the number of entries by role and actor
@@ -233,21 +239,26 @@ class Curves:
             return
         if entry.begins_rounds:
             self._tests.pop(entry.source, None)
-            for name in self.names_of(role):
-                self._values[role, name].drop_after(actor, step)
+            for by_metric in (self._exact_values, self._chart_values):
+                for (owner, _), values in by_metric.items():
+                    if owner == role:
+                        values.drop_after(actor, step)
         for name, value in entry.numbers():
-            if self._exact or name not in (SECONDS, STEPS):
-                self._values[role, name].add(actor, step, value)
+            if self.is_exact:
+                self._exact_values[role, name].add(actor, step, value)
+            if self._has_charts and name not in (SECONDS, STEPS):
+                self._chart_values[role, name].add(actor, step, value)
 
     def names_of(self, role: str) -> list[str]:
         """Return the names of the numbers that a role has logged in its steps."""
-        return [name for owner, name in self._values if owner == role]
+        metrics = self._chart_values if self._has_charts else self._exact_values
+        return [name for owner, name in metrics if owner == role]
 
     def charts(self) -> list[Curve]:
         """Return a curve to draw for each role and each metric that an actor has logged more than once."""
         charts = []
         for role in sorted(self._entries):
-            metrics = {name: self._values[role, name] for name in self.names_of(role)}
+            metrics = {name: each for (owner, name), each in self._chart_values.items() if owner == role}
             charts += with_bands(
                 {name: each.curve(role, name) for name, each in metrics.items() if each.repeated}
             )
@@ -260,7 +271,7 @@ class Curves:
             for name, value in numbers.items():
                 tests[role, name].add(actor, step, value)
         means: dict[tuple[str, str], Means] = {}
-        for key, values in (*self._values.items(), *tests.items()):
+        for key, values in (*self._exact_values.items(), *tests.items()):
             means[key] = {**means.get(key, {}), **values.means()}
         return {key: curve for key, curve in means.items() if curve}
 

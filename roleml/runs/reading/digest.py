@@ -106,7 +106,7 @@ class Digest:
     testers: Mapping[int, Testers] = field(default_factory=dict)
     #: the merged updates by actor
     contributions: Mapping[str, int] = field(default_factory=dict)
-    #: the curves with all steps, which an `exact` digester gives in place of `curves`
+    #: the curves with all steps, if the digester keeps them
     exact_curves: Curves | None = None
     #: the caveats that the coordinator has logged at the end of the run
     caveats: Sequence[Caveat] = ()
@@ -170,10 +170,10 @@ class _Participation:
 class Digester:
     """An incremental summary of a run's logged entries."""
 
-    def __init__(self, *, exact: bool = False) -> None:
-        """Start with the empty summary of a run that has logged nothing. See `Curves` for `exact`."""
-        self._exact = exact
-        self._curves = Curves(exact=exact)
+    def __init__(self, *, keeps_steps: bool = False, for_comparison: bool = False) -> None:
+        """Start with the empty summary of a run that has logged nothing. See `Reader` for the arguments."""
+        self._for_comparison = for_comparison
+        self._curves = Curves(exact=keeps_steps or for_comparison, has_charts=not for_comparison)
         self._spans: deque[Span] = deque(maxlen=MOST_BARS)
         self._work: defaultdict[RoleInstanceID, _Participation] = defaultdict(_Participation)
         self._tracker = Tracker()
@@ -203,7 +203,7 @@ class Digester:
         self._began = min(self._began, entry.time - seconds)
         self._ended = max(self._ended, entry.time)
         self._curves.add(entry)
-        if self._exact and _OF_COORDINATORS.isdisjoint(entry.values):
+        if self._for_comparison and _OF_COORDINATORS.isdisjoint(entry.values):
             return  # most entries are the clients', of which a comparison needs only the curves
         if isinstance(entry.values.get(CAVEATS), list):
             found = [{"kind": each} if isinstance(each, str) else each for each in entry.values[CAVEATS]]
@@ -263,7 +263,7 @@ class Digester:
         ]
         role = self._tracker.role
         return Digest(
-            () if self._exact else self._curves.charts(),
+            self._curves.charts(),
             list(self._spans),
             sorted(shares, key=lambda share: (-share.mean_s, natural(str(share.source)))),
             frozenset(actor for actor, _ in self._work),
@@ -276,7 +276,7 @@ class Digester:
             self._total_seconds,
             dict(self._testers),
             self._contributions.by_actor(),
-            self._curves if self._exact else None,
+            self._curves if self._curves.is_exact else None,
             self._caveats,
             self._has_converged,
             self._personal_round,

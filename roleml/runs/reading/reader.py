@@ -32,6 +32,7 @@ from roleml.runs.reading.interpretation import Interpretation
 from roleml.runs.reading.result import RunResult
 from roleml.runs.run import Run as RunMetadata
 from roleml.runs.run import may_have_old_losses
+from roleml.runs.score_cache import stamp_of
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.paths import exists
 from roleml.shared.units import duration
@@ -89,11 +90,13 @@ class Run:
     account_error: str = ""
     #: the content of `outcome.json`; empty until the run has finished
     outcome: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    #: the stamp of the run's files before they were read; empty unless the `Reader` `keeps_steps`
+    stamp: str = field(default="", repr=False, compare=False)
 
     @staticmethod
     def read(folder: Path) -> Run:
         """Read a run's folder, keeping all logged entries in memory. Raises OSError or ValueError."""
-        return Reader(folder, keeps_entries=True).read()
+        return Reader(folder, keeps_entries=True, keeps_steps=True).read()
 
     @property
     def seconds(self) -> float:
@@ -199,14 +202,16 @@ class Run:
 class Reader:
     """A reader of the folder of a run that may still grow. It reads each line once. Thread-safe."""
 
-    def __init__(self, folder: Path, *, keeps_entries: bool = False, for_comparison: bool = False) -> None:
+    def __init__(self, folder: Path, *, keeps_entries: bool = False, keeps_steps: bool = False, for_comparison: bool = False) -> None:
         """Prepare to read the run in `folder`. Nothing is read until `read` is called.
 
         Args:
             keeps_entries: keep all entries of the record in memory, and not only their digest.
-            for_comparison: keep each step of the curves, and skip the logs, the account and the timeline.
+            keeps_steps: also keep each step of the curves, so that the report can cache the run's scores.
+            for_comparison: keep each step, and skip the charts, the logs, the account and the timeline.
         """
         self._keeps_entries = keeps_entries
+        self._keeps_steps = keeps_steps
         self._for_comparison = for_comparison
         self._folder = folder
         self._lock = threading.Lock()
@@ -224,6 +229,7 @@ class Reader:
             record = self._folder / RECORD
             description = self._read_metadata()  # first: the files of a run that has ended are complete
             run_id = description and description.id
+            stamp = stamp_of(description) if self._keeps_steps and description else ""
             if exists(record):
                 record_bytes = record.stat().st_size
             else:
@@ -282,6 +288,7 @@ class Reader:
                 account,
                 account_error,
                 outcome,
+                stamp,
             )
 
     def _reset(self, run_id: object) -> None:
@@ -289,7 +296,7 @@ class Reader:
         self._run_id = run_id
         self._record = RecordReader(self._folder / RECORD)
         self._entries: list[Entry] = []
-        self._digester = Digester(exact=self._for_comparison)
+        self._digester = Digester(keeps_steps=self._keeps_steps, for_comparison=self._for_comparison)
         self._logs = LogReader(self._folder / LOGS)
         self._lines = deque[LogLine](maxlen=_KEPT_LINES)
         self._actors_file: dict[str, Any] = {}

@@ -51,17 +51,17 @@ def write(folder: Path, file: Path | None = None) -> Path:
     Raises:
         OSError, ValueError: see `Reader.read`.
     """
-    return write_page(Reader(folder).read(), file)
+    return write_page(Reader(folder, keeps_steps=file is None).read(), file)
 
 
 def write_page(run: Run, file: Path | None = None) -> Path:
-    """Write the report of a run that has been read already: see `write`."""
+    """Write the report of a run that has been read already: see `write` and `cache_scores`."""
     page = file or run.folder / PAGE
     if run.statistics:
         replace(run.statistics, folder=page.parent).write()
     replace_text(page, html(run))
-    if file is None and run.description is not None:
-        cache_scores(run.description)
+    if file is None:
+        cache_scores(run)
     return page
 
 
