@@ -23,6 +23,8 @@ from roleml.runs.finding import runs_in
 from roleml.runs.folder import SCORE_CACHE
 from roleml.runs.listing import table
 from roleml.runs.reading.curves import Curves
+from roleml.runs.reading.reader import Reader
+from roleml.runs.report.page import write_page
 from roleml.runs.run import Run
 from tests.runs.application import simulate
 
@@ -47,6 +49,25 @@ def test_ended_runs_show_the_same_without_their_records_being_parsed(
         (run.folder / SCORE_CACHE).unlink()
     assert shown() == cached
     assert not list(Path().rglob(SCORE_CACHE)), "reading changes no folder"
+
+
+def test_the_end_of_a_run_and_a_report_each_parse_the_record_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    parsed: list[str] = []
+    parse = Entry.of_json
+    monkeypatch.setattr(Entry, "of_json", lambda line: parsed.append(line) or parse(line))
+    federated.train("mlp", "digits", clients=3, rounds=2, quiet=True, output="run")
+    lines = Path("run", RECORD).read_text().splitlines(keepends=True)
+    assert parsed == lines
+    assert main(["report", "run"]) == 0
+    assert parsed == 2 * lines
+
+
+def test_a_change_between_reading_and_caching_counts() -> None:
+    folder = simulate("toy", value=0.25).folder
+    stored = Reader(folder, keeps_steps=True).read()
+    edit_record(folder)
+    write_page(stored)
+    assert "val_accuracy 0.75" in table(runs_in())
 
 
 def test_cached_curves_are_the_means_that_pandas_finds_in_the_record() -> None:

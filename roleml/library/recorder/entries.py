@@ -44,6 +44,8 @@ _SCORE_PREFIXES = ("clients.", "test_", "val_", "own_")
 LAST_TIME, MOST_STEPS = 253_370_764_800, 2**53
 #: The keys for values that have the name of another part of their line.
 _RENAMED = {name: f"values.{name}" for name in ("time", "source", "step")}
+#: `int | float` would build a new union for each value of a record
+_NUMBER = (int, float)
 
 
 class Entry(NamedTuple):
@@ -94,14 +96,14 @@ class Entry(NamedTuple):
     @property
     def step_number(self) -> float | None:
         """The step, if it is a plausible number. Roles may log any value as a step."""
-        is_one = isinstance(self.step, int | float) and abs(self.step) < MOST_STEPS
+        is_one = isinstance(self.step, _NUMBER) and abs(self.step) < MOST_STEPS
         return self.step if is_one else None
 
     @property
     def seconds(self) -> float:
         """The duration of the step, or 0 if there is no plausible one."""
         value = self.values.get(SECONDS)
-        return float(value) if isinstance(value, int | float) and 0 <= value <= self.time else 0.0
+        return float(value) if isinstance(value, _NUMBER) and 0 <= value <= self.time else 0.0
 
     @property
     def participants(self) -> list[RoleInstanceID]:
@@ -122,7 +124,7 @@ class Entry(NamedTuple):
         for name, value in self.values.items():
             if type(value) is float:  # the usual case, and much faster
                 yield name, value
-            elif isinstance(value := _plain(value), int | float) and not isinstance(value, bool):
+            elif isinstance(value := _plain(value), _NUMBER) and not isinstance(value, bool):
                 yield name, _float(value)
 
     def portable(self) -> Entry:

@@ -203,19 +203,10 @@ class Digester:
         self._began = min(self._began, entry.time - seconds)
         self._ended = max(self._ended, entry.time)
         self._curves.add(entry)
-        if self._for_comparison and _OF_COORDINATORS.isdisjoint(entry.values):
+        if not _OF_COORDINATORS.isdisjoint(entry.values):
+            self._add_findings(entry)
+        elif self._for_comparison:
             return  # most entries are the clients', of which a comparison needs only the curves
-        if isinstance(entry.values.get(CAVEATS), list):
-            found = [{"kind": each} if isinstance(each, str) else each for each in entry.values[CAVEATS]]
-            self._caveats = list(dict.fromkeys([*self._caveats, *read_caveats(found)]))
-        elif STEPS in entry.values and PARTICIPANTS in entry.values:  # the run begins, or is continued
-            self._caveats = ()
-            self._has_converged = False
-            self._personal_round = None
-        elif isinstance(number := mapping_at(entry.values, PERSONAL_MODELS).get("round"), int):
-            self._personal_round = number
-        elif SOLVER_END in entry.values:
-            self._has_converged = True
         self._add_testers(entry)
         if CHOSEN_STEP in entry.values:
             self._tested = entry
@@ -237,6 +228,20 @@ class Digester:
             for member in participants:
                 self._work[member].count_selection(work.last_round_time, entry.time + LATE_S)
             work.last_round_time = entry.time
+
+    def _add_findings(self, entry: Entry) -> None:
+        """Record the caveats, personal models and convergence that a coordinator's entry tells of."""
+        if isinstance(entry.values.get(CAVEATS), list):
+            found = [{"kind": each} if isinstance(each, str) else each for each in entry.values[CAVEATS]]
+            self._caveats = list(dict.fromkeys([*self._caveats, *read_caveats(found)]))
+        elif STEPS in entry.values and PARTICIPANTS in entry.values:  # the run begins, or is continued
+            self._caveats = ()
+            self._has_converged = False
+            self._personal_round = None
+        elif isinstance(number := mapping_at(entry.values, PERSONAL_MODELS).get("round"), int):
+            self._personal_round = number
+        elif SOLVER_END in entry.values:
+            self._has_converged = True
 
     def _add_testers(self, entry: Entry) -> None:
         """Record who is behind an entry's scores. The last test counts for the round whose model it has."""

@@ -202,7 +202,14 @@ class Run:
 class Reader:
     """A reader of the folder of a run that may still grow. It reads each line once. Thread-safe."""
 
-    def __init__(self, folder: Path, *, keeps_entries: bool = False, keeps_steps: bool = False, for_comparison: bool = False) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        *,
+        keeps_entries: bool = False,
+        keeps_steps: bool = False,
+        for_comparison: bool = False,
+    ) -> None:
         """Prepare to read the run in `folder`. Nothing is read until `read` is called.
 
         Args:
