@@ -4,7 +4,7 @@
 
 Each command runs in a new process with one thread, and its imports count. A command and its baseline take
 turns, and the value is the ratio of their least times. A row says so if two commands that should print the
-same do not.
+same do not. The row of `checkpoint_bytes` counts written bytes instead, and needs Linux.
 
 To add rows, write a function that makes its inputs in the current folder and yields a `Pair` for each row,
 and add it to `WORKS`.
@@ -46,6 +46,17 @@ import glob, json
 for file in glob.glob("long/*/record.jsonl"):
     for line in open(file):
         json.loads(line)
+"""
+TRAIN_LARGE_MODEL = """\
+import sys
+import numpy as np
+from roleml import federated
+hidden, rounds, folder = sys.argv[1:]
+random = np.random.default_rng(0)
+x, y = random.normal(size=(80, 2000)).astype("f"), random.integers(2, size=80)
+options = {"model_args": {"hidden": [int(hidden)]}, "rounds": int(rounds), "checkpoint": folder or None}
+run = federated.train("mlp", (x, y), clients=4, quiet=True, **options)
+print(run.result["test_loss"], dict(line.split(": ") for line in open("/proc/self/io"))["wchar"])
 """
 
 
@@ -151,16 +162,38 @@ def measure(pair: Pair, turns: int) -> Row:
     return row
 
 
+def checkpoint_bytes(scale: float, target: float | None) -> Row:
+    """Count the bytes that checkpoints add to a round of four clients, in copies of a model of 48 MB."""
+    hidden, rounds = int(6000 * scale), 3
+    (expected_loss, without), (loss, written) = (
+        run_python(["-c", TRAIN_LARGE_MODEL, str(hidden), str(rounds), folder])[1].split()[-2:]
+        for folder in ("", "saved")
+    )
+    round_bytes = (int(written) - int(without)) / rounds
+    model_bytes = 2000 * hidden * 4
+    name = "copies of the model that checkpoints write in a round"
+    row = at_most(
+        name, round_bytes / model_bytes, target, f"{round_bytes / 1e6:.0f} MB / {model_bytes / 1e6:.0f} MB"
+    )
+    if loss != expected_loss:
+        return replace(row, name=f"{name}; the results differ", holds=False)
+    return row
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--quick", action="store_true", help="a tenth of the size, one turn, and no targets")
-    parser.add_argument("--only", choices=WORKS, help="measure only the rows of this work")
+    names = [*WORKS, checkpoint_bytes.__name__]
+    parser.add_argument("--only", choices=names, help="measure only the rows of this work")
     parser.add_argument("--json", type=Path, help="also write the rows to this file")
     options = parser.parse_args()
     scale, turns = (0.1, 1) if options.quick else (1, 3)
     rows = []
-    for name in [options.only] if options.only else WORKS:
+    for name in [options.only] if options.only else names:
         with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
+            if name == checkpoint_bytes.__name__:
+                rows.append(checkpoint_bytes(scale, None if options.quick else 14))
+                continue
             for pair in WORKS[name](scale):
                 target = None if options.quick else pair.target
                 rows.append(measure(pair._replace(target=target), turns))

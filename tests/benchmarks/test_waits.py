@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.waits import WORKS, Pair, measure
+from benchmarks.waits import WORKS, Pair, checkpoint_bytes, measure
 
 
 @pytest.mark.parametrize(
@@ -26,3 +26,12 @@ def test_each_command_agrees_with_its_baseline(
     monkeypatch.chdir(tmp_path)
     rows = [measure(pair._replace(target=None), 1) for pair in WORKS[name](0.1)]
     assert {row.holds for row in rows} == {None}
+
+
+@pytest.mark.long
+@pytest.mark.cold_starts
+def test_checkpoints_write_at_most_14_copies_of_a_large_model_in_a_round(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert checkpoint_bytes(1, 14).holds
