@@ -19,6 +19,7 @@ from roleml.core.actor.elements import ElementInstance
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.algorithms import Algorithm
 from roleml.library.models.parameters import size_of
+from roleml.library.models.sklearn import MLPClassifierModel
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.memory import Memory
 from roleml.messaging.envelope import Kind
@@ -204,9 +205,9 @@ def test_the_model_of_a_failed_handler_is_freed(actors: Actors) -> None:
 def test_a_model_that_cannot_drop_its_weights_goes_to_a_file_only_beyond_the_limit(
     actors: Actors, models_in_limit: float, stays: bool
 ) -> None:
-    limit_mb = models_in_limit * size_of(Saved().state_dict()) / 1e6
-    clients = Clients(actors, EpochTrainer, Saved, limit_mb=limit_mb)
-    clients.train(update=Saved().get_params())
+    limit_mb = models_in_limit * size_of(MLPClassifierModel().state_dict()) / 1e6
+    clients = Clients(actors, EpochTrainer, MLPClassifierModel, limit_mb=limit_mb)
+    clients.train(update=MLPClassifierModel().get_params())
     assert clients.roles[0].replaced_params
     assert (clients.resident() is not None) is stays
     clients.idle.close()
