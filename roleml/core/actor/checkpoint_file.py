@@ -64,7 +64,8 @@ def _pieces_of(body: Body) -> Iterator[memoryview]:
             parts = list(Body.from_frame(buffer).parts())
         except DecodeError:
             parts = [buffer]
-        yield from map(memoryview, parts)
+        for part in parts:
+            yield memoryview(part)
 
 
 def _deduplicate(pieces: Iterable[memoryview]) -> tuple[list[memoryview], list[_Range]]:
