@@ -10,7 +10,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
-from roleml.core.actor.checkpoints import SUFFIX, CheckpointError, read_saved_roles
+from roleml.core.actor.checkpoints import RESUME_MARK_SUFFIX, SUFFIX, CheckpointError, read_saved_roles
 from roleml.experiments.datasets import first_data
 from roleml.experiments.detectors import lacks_detector_defaults, with_detector_defaults
 from roleml.experiments.experiment import Experiment
@@ -238,7 +238,8 @@ class StartingPoint:
         """Return the files from which the experiment resumes. They may be in the folder of an earlier run."""
         if self.folder is None or not self.resumes:
             return []
-        return [self.folder / NOTE, self.folder / DECISIONS, *self.folder.glob(f"*{SUFFIX}")]
+        of_actors = [*self.folder.glob(f"*{SUFFIX}"), *self.folder.glob(f"*{RESUME_MARK_SUFFIX}")]
+        return [self.folder / NOTE, self.folder / DECISIONS, *of_actors]
 
     def after(self) -> list[str]:
         """Return the Conductor commands of the earlier runs that have produced the checkpoints.

@@ -33,6 +33,15 @@ AT_IMPORT = [os.getpid(), random.random(), np.random.random()]
 left_open = []
 
 
+class Rows:
+    def __init__(self, name):
+        self.name, self.open = name, open
+
+    def __del__(self):
+        with self.open(self.name, "w") as file:
+            file.write("all rows")
+
+
 class Probe(rml.Role, rml.Runnable):
     metrics = rml.Metrics()
 
@@ -62,6 +71,10 @@ class Probe(rml.Role, rml.Runnable):
         self.tell(seen=seen, own=[*AT_IMPORT, os.getpid()])
         os.environ["LEFT_BEHIND"] = "1"
 
+    def keep_destructor(self):
+        Probe.rows = Rows(f"rows-{self.ctx.seed}.txt")  # a class is a cycle, so only a collection frees this
+        self.tell()
+
     def draw(self):
         import sklearn.neural_network, torch
 
@@ -85,6 +98,20 @@ class Probe(rml.Role, rml.Runnable):
     def tell(self, **facts):
         is_forked = any(each in ("roleml.cli.sweep.fork_server", "serve_forks") for each in sys.orig_argv)
         print("facts:", json.dumps({"is_forked": is_forked, **facts}))
+"""
+TORCH_MODEL = """
+import sys
+
+WAS_PRELOADED = "torch" in sys.modules
+
+import json, multiprocessing, os, numpy, torch
+
+OWN = [numpy.random.random(), torch.rand(1, dtype=float).item(), multiprocessing.current_process().authkey.hex()]
+
+
+def small():
+    print("facts:", json.dumps({"was_preloaded": WAS_PRELOADED, "own": OWN}))
+    return torch.nn.Linear(64, 10)
 """
 
 
@@ -119,6 +146,21 @@ def test_a_forked_run_sees_the_same_as_a_new_interpreter_and_shares_nothing(tmp_
     assert gzip.decompress((tmp_path / "unclosed-1.gz").read_bytes()) == b"the last line"
     assert not list(tmp_path.glob("scratch*"))
     assert (tmp_path / "swept/seed=1/run.log").read_text().endswith("at the exit\n")
+
+
+def test_a_forked_run_calls_the_destructors_of_objects_in_cycles(tmp_path: Path) -> None:
+    write_probe(tmp_path, "keep_destructor")
+    assert [run["is_forked"] for run in sweep(tmp_path)] == [CAN_FORK] * 2
+    assert [(tmp_path / f"rows-{seed}.txt").read_text() for seed in (0, 1)] == ["all rows"] * 2
+
+
+@pytest.mark.extra
+def test_runs_with_preloaded_libraries_draw_their_own_numbers_and_secrets(tmp_path: Path) -> None:
+    (tmp_path / "net.py").write_text(TORCH_MODEL, encoding="utf-8")
+    (tmp_path / "app.yaml").write_text("federated: {model: net.small, data: digits, clients: 2, rounds: 1}")
+    first, second = sweep(tmp_path)
+    assert not CAN_FORK or first["was_preloaded"]
+    assert set(first["own"]).isdisjoint(second["own"])
 
 
 @pytest.mark.extra

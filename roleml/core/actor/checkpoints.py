@@ -42,6 +42,7 @@ logger = logging.getLogger("roleml.actor")
 UNCHECKED_FORMAT = 1  # the same content without a checksum
 BEGIN_ANEW = "restore the file from a copy, or delete it to start again"
 SUFFIX = ".checkpoint"
+RESUME_MARK_SUFFIX = ".resumed"
 
 
 class CheckpointError(RoleMLError):
@@ -381,7 +382,7 @@ class Checkpoints:
 
 def _resume_mark(path: Path) -> Path:
     """Return the path of an empty file that shows that a process has resumed from this checkpoint."""
-    return path.with_suffix(".resumed")
+    return path.with_suffix(RESUME_MARK_SUFFIX)
 
 
 def _nothing() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import ctypes
 import gc
 import importlib
 import io
@@ -30,13 +31,13 @@ class QuickExit:
     context. After an exception, Python ends as usual.
 
     Args:
-        last_step: called immediately before the quick exit.
+        unless: called at the very end. If it returns True, Python ends as usual too.
     """
 
-    def __init__(self, last_step: Callable[[], object] = lambda: None) -> None:
+    def __init__(self, unless: Callable[[], bool] = lambda: False) -> None:
         #: the program's exit code, once it has returned or called `sys.exit` with a number
         self.code: int | None = None
-        self._last_step = last_step
+        self._unless = unless
         atexit.register(self._exit)
 
     def __enter__(self) -> None:
@@ -49,12 +50,13 @@ class QuickExit:
             self.code = error.code or 0
 
     def _exit(self) -> None:
-        if self.code is None:
+        if self.code is None or self._unless():
+            gc.unfreeze()  # or else the server's objects stay, and some libraries report them as leaks
             return
-        self._last_step()
         for stream in (sys.stdout, sys.stderr):
             if not stream.closed:
                 stream.flush()
+        ctypes.CDLL(None).fflush(None)  # the output of compiled code
         os._exit(self.code)
 
 
@@ -220,7 +222,10 @@ def _renumber(descriptors: list[int], numbers: list[int]) -> None:
 
 
 def _adopt_surroundings(request: dict[str, Any]) -> None:
-    """Take the stand-in's folder, environment and streams, and draw new seeds. `random` does that itself."""
+    """Take the stand-in's folder, environment and streams, and draw new secrets and seeds.
+
+    The module `random` draws its own.
+    """
     os.chdir(request["folder"])
     os.umask(request["umask"])
     os.environ.clear()
@@ -229,6 +234,8 @@ def _adopt_surroundings(request: dict[str, Any]) -> None:
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         stream = _open_standard_stream(number, getattr(sys, name))
         vars(sys).update({name: stream, f"__{name}__": stream})
+    if multiprocessing := sys.modules.get("multiprocessing"):
+        multiprocessing.current_process().authkey = os.urandom(32)
     if numpy_random := sys.modules.get("numpy.random"):
         numpy_random.seed()
     if torch := sys.modules.get("torch"):
