@@ -6,22 +6,23 @@
 
 from __future__ import annotations
 
-import gc
-import inspect
 import logging
 import runpy
 import socket
 import sys
+from collections.abc import Collection, Iterator
 
 from roleml.shared.fork_server import server
 
 
 def main(door: str, modules: str, clock: str) -> None:
     """Serve until the sweep ends. Each fork continues here as `python -m roleml simulate`."""
-    quick_exit = server.QuickExit(unless=_needs_cleanup)
+    preloaded: set[str] = set()
+    quick_exit = server.QuickExit(unless=lambda: _needs_cleanup(preloaded))
     with open(int(modules), encoding="utf-8") as file:
         names = file.read().split()
     _python, _flag, module, *sys.argv[1:] = _fork_runs(socket.socket(fileno=int(door)), names, clock)
+    preloaded.update(sys.modules)
     with quick_exit:
         runpy.run_module(module, run_name="__main__", alter_sys=True)
 
@@ -47,14 +48,25 @@ def _fork_runs(door: socket.socket, modules: list[str], clock: str) -> list[str]
     return server.fork_programs(door)
 
 
-def _needs_cleanup() -> bool:
-    """Return True if Python's cleanup could have lasting effects, by closing a file or calling `__del__`."""
+def _needs_cleanup(preloaded: Collection[str]) -> bool:
+    """Return True if Python's cleanup could have lasting effects, by closing a file or calling `__del__`.
+
+    The destructors of the `preloaded` modules need no call, unless a file is open.
+    """
     from roleml.simulation.forking import has_files_open_for_writing
 
     logging.shutdown()
-    kinds = set(map(type, gc.get_objects()))  # the server's objects are frozen, and so not among them
-    has_destructors = any(inspect.isfunction(vars(base).get("__del__")) for kind in kinds for base in kind.__mro__)
+    has_destructors = any("__del__" in vars(each) and each.__module__ not in preloaded for each in _classes())
     return has_destructors or has_files_open_for_writing()
+
+
+def _classes() -> Iterator[type]:
+    """Yield all classes, some more than once. That is far quicker than a search of all objects."""
+    waiting: list[type] = [object]
+    while waiting:
+        each = waiting.pop()
+        yield each
+        waiting += type.__subclasses__(each)
 
 
 if __name__ == "__main__":
