@@ -137,8 +137,8 @@ def test_the_same_seed_gives_the_same_history(tmp_path, changes):
     def calls(name):
         simulate(tmp_path / name, [1], changes=changes)
         (file,) = (tmp_path / name).glob("runs/*/calls.jsonl")
-        # A survey, which follows the real time, splits the outages that it meets.
-        return "\n".join(line for line in file.read_text().splitlines() if '"outage"' not in line)
+        # Surveys follow the real time. They decide the order of the lines, and split outages.
+        return "\n".join(sorted(line for line in file.read_text().splitlines() if '"outage"' not in line))
 
     first = calls("first")
     assert "square" in first
