@@ -44,6 +44,7 @@ def windows(steps: int, seed: int = 0) -> Any:
     random = np.random.default_rng(seed)
     noise = random.normal(size=(steps + 59, 3))
     readings = np.column_stack([np.convolve(column, np.ones(60), "valid") for column in noise.T])
+    readings /= np.sqrt(60)  # with larger values, `mlp` diverges on some processors
     states = np.repeat(random.integers(0, 2, steps // 60), 60)
     return np.stack([readings[at : at + 30].ravel() for at in range(steps - 30)]), states[30:]
 
