@@ -18,6 +18,7 @@ from roleml.library.caveats import Caveat, CaveatKind, read_caveats
 from roleml.library.recorder.entries import RECORD, Entry
 from roleml.runs.compare.comparison import compare
 from roleml.runs.compare.recorded_run import read_run
+from roleml.runs.folder import SCORE_CACHE
 from roleml.runs.notes import add_notes
 from roleml.runs.reading.reader import Reader
 from roleml.runs.reading.scores import Basis, Score, Scores
@@ -165,6 +166,7 @@ def test_each_command_reads_the_record_once(monkeypatch):
     monkeypatch.setattr(Entry, "of_json", lambda line: (parsed.update([line]), parse(line))[1])
     training = "train rows.csv --model mlp --by site --rounds 2 -o runs/a"
     for command in (training, "report runs/a", "compare runs", "runs", "simulate runs/a/config.yaml -o b"):
+        Path("runs/a", SCORE_CACHE).unlink(missing_ok=True)  # with it, lists and comparisons read no line
         assert main(command.split()) == 0
         assert set(parsed.values()) == {1}, command
         parsed.clear()
