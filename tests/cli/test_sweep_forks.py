@@ -106,7 +106,8 @@ WAS_PRELOADED = "torch" in sys.modules
 
 import json, multiprocessing, os, numpy, torch
 
-OWN = [numpy.random.random(), torch.rand(1, dtype=float).item(), multiprocessing.current_process().authkey.hex()]
+secret = multiprocessing.current_process().authkey.hex()
+OWN = [numpy.random.random(), torch.rand(1, dtype=float).item(), secret]
 
 
 def small():
