@@ -69,7 +69,10 @@ services:
 
   server:
     <<: *actor
-    command: [run, server.yaml, --ready-file, /tmp/ready]
+    command: [run, server.yaml, --checkpoint, /var/tmp/checkpoint, --resume, --ready-file, /tmp/ready]
+    volumes:
+      - ./examples/compose:/work:ro
+      - /var/tmp  # without a name, so it outlasts a crash, but not `docker compose down`
     depends_on:
       setup: {condition: service_completed_successfully}
     healthcheck: &in-service

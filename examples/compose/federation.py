@@ -83,7 +83,7 @@ class Experiment(rml.Role, rml.Runnable):
         finished_by.write_text(container, encoding="utf-8")
 
     def train(self) -> None:
-        # If the server is killed, its next process gets this task again.
+        # If the server is killed, its next process gets this task again, and continues from its checkpoint.
         result = self.call_task("coordinator", "run").result()
         self.completed.wait(LAST_EVENTS_S)
         np.savez(self.folder / "model.npz", **self.call("coordinator", "get-model"))

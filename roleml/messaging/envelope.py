@@ -18,8 +18,6 @@ from roleml.shared.accounting.notes import Note
 
 #: ``(actor, endpoint)``; core puts role names in the place of endpoints
 Address = tuple[str, str]
-#: The process mark of a role that continues from a checkpoint. Other marks are larger, and random.
-RESTORED = 1
 #: The remark on the refusal of a call before its role's start. The error is the same as for a role that ends.
 NOT_STARTED = "not started"
 #: The remark on the refusal of a call by an actor that is stopping.
@@ -99,6 +97,8 @@ class Envelope(NamedTuple):
     In a pool's task, ``sequence`` is the `addressee_mark` of those who may run it.
     In an answer, it is a process mark, by which the caller notices a restart, or 0 for none.
     An answer's ``key`` is the remark of a `Remarked` value.
+    Beside a process mark, ``checkpoint`` is the number of a checkpoint of the role, or 0 for none. For a
+    service, it is the last one before the call. For a task, it is the one that the process has restored.
 
     ``needs_sender`` is not sent. It lets the broker pass a task's large body on without storing it.
     """
@@ -115,6 +115,7 @@ class Envelope(NamedTuple):
     key: str = ""
     note: Note | None = None
     incarnation: str = ""
+    checkpoint: int = 0
     needs_sender: bool = False
 
     @property

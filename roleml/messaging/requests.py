@@ -7,12 +7,12 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from typing import Any
 
 from roleml.messaging.cancellation import Cancellation, current_cancellation
-from roleml.messaging.envelope import NO_ROLE, RESTORED, Address, Envelope, Kind
+from roleml.messaging.envelope import NO_ROLE, Address, Answer, Envelope, Kind
 from roleml.messaging.exceptions import MessagingError, MsgConnectionError
+from roleml.messaging.preparations import Preparation, Preparations
 from roleml.messaging.presence import Incarnation
 from roleml.shared.accounting.scopes import Call
 from roleml.shared.deadline import Deadline
@@ -22,8 +22,6 @@ logger = logging.getLogger("roleml.messaging")
 
 #: Most answers arrive within this time. Only a longer wait needs a schedule of reports.
 BRIEF_S = 1.0
-#: The number of targets whose process marks are remembered.
-MOST_MARKS = 10_000
 
 
 class Pending:
@@ -52,13 +50,14 @@ class Pending:
         "identifies",
         "key",
         "kind",
+        "lost_services",
+        "preparation",
         "process",
         "remark",
         "returned",
         "role_mark",
         "since",
         "source",
-        "spans_restart",
         "target",
         "work",
     )  # fmt: skip
@@ -85,9 +84,11 @@ class Pending:
         self.returned = False
         #: true if it failed only because the sender no longer waits for it
         self.forsaken = False
-        #: true if it may depend on calls whose effects were lost in a restart of its target
-        self.spans_restart = False
-        #: true if its sender deals with restarts itself, so that they cause no warning
+        #: for a task: the service calls on which it may depend
+        self.preparation: Preparation | None = None
+        #: the services among them whose effects the answering process lacks
+        self.lost_services: Sequence[str] = ()
+        #: true if its sender deals with restarts itself
         self.identifies = False
         #: the incarnation that has answered, and the mark of its role, if the answer names them
         self.process, self.role_mark = "", 0
@@ -252,26 +253,6 @@ class Pending:
             deadline.report(logger, "waiting for %s, %s", self, describe(self))
 
 
-@dataclass(slots=True)
-class _Callee:
-    """The process of a called role, and the services that may have prepared its tasks."""
-
-    mark: int
-    #: the services that were called before its first task
-    preparation: set[str] = field(default_factory=set)
-    #: the same for the process before it, if its state was lost
-    lost_preparation: set[str] = field(default_factory=set)
-    has_taken_task: bool = False
-
-    def record(self, request: Pending) -> None:
-        """Note a request up to the first task, which is flagged unless its preparation was repeated."""
-        if request.kind is Kind.TASK:
-            self.has_taken_task = True
-            request.spans_restart |= not self.lost_preparation <= self.preparation
-        else:
-            self.preparation.add(request.channel)
-
-
 class Requests:
     """Requests awaiting a reply, by id. Whoever removes one completes it, so this happens once."""
 
@@ -282,8 +263,7 @@ class Requests:
         self._released: set[str] = set()
         #: by source and target: the last task that the broker keeps, and that the target has not taken
         self._kept: dict[tuple[Address, Address], Pending] = {}
-        #: by target: the process of its last answer
-        self._process_marks: dict[Address, _Callee] = {}
+        self._preparations = Preparations()
         #: the targets of stored tasks whose actors have last answered that they do not host them
         self.missing_roles: set[Address] = set()
 
@@ -313,6 +293,8 @@ class Requests:
             if not released:
                 for pending in pendings:
                     self._pending[pending.id] = pending
+                    if pending.kind is Kind.TASK:
+                        pending.preparation = self._preparations.of_next_task(pending.target)
         if released:
             who = "/".join(pendings[0].source)
             raise MsgConnectionError(f"{who} was stopped, and cannot wait for {pendings[0]}")
@@ -338,21 +320,15 @@ class Requests:
         """Return the request of an answer. A ``RESULT`` removes it; ``ACCEPTED`` does not.
 
         Returns ``None`` if the request is unknown, or if the answer is not from its target.
-        Warns if the result of a task comes from a process that has lost the effects of earlier calls, and if
-        a task waits for a missing role.
+        Warns if a task waits for a missing role.
         """
         with self._lock:
             pending = self._pending.get(answer.id)
             if pending is None or pending.target[0] != answer.source[0]:
                 return None
             pending.process, pending.role_mark = answer.incarnation, answer.sequence
-            mark = 0 if pending.identifies else answer.sequence
-            if mark:
-                callee = self._process_marks.get(pending.target)
-                if callee is None or callee.mark != mark:
-                    callee = self._record_process(pending.target, mark)
-                if not callee.has_taken_task:
-                    callee.record(pending)
+            if answer.sequence and not pending.identifies:
+                self._record_marked_answer(pending, answer)
             if answer.kind is Kind.RESULT:
                 del self._pending[answer.id]
             if self._kept:
@@ -361,15 +337,15 @@ class Requests:
             self._record_missing_role(pending)
         elif self.missing_roles and not pending.returned:
             self.missing_roles.discard(pending.target)
-        if pending.spans_restart and mark and pending.kind is Kind.TASK and answer.kind is Kind.RESULT:
-            logger.warning(
-                "the task %s of %s was answered by a new process that has restored no state, so the effects "
-                "of earlier calls are lost, and the result may be wrong. Send the task all that it needs and "
-                "declare it with self_contained=True, or give the earlier calls checkpoint=True, and resume",
-                pending,
-                "/".join(pending.source),
-            )
         return pending
+
+    def _record_marked_answer(self, request: Pending, answer: Envelope) -> None:
+        if request.kind is Kind.TASK:
+            self._preparations.record_task(request.target)
+            if request.preparation is not None:
+                request.lost_services = request.preparation.lost_services(answer)
+        elif request.kind is Kind.SERVICE and answer.answer is Answer.VALUE:
+            self._preparations.record_service(request.target, request.channel, answer)
 
     def _record_missing_role(self, task: Pending) -> None:
         if task.target not in self.missing_roles:
@@ -383,20 +359,6 @@ class Requests:
                 *task.target,
             )
 
-    def _record_process(self, target: Address, mark: int) -> _Callee:
-        """Record the new process mark of a target, and flag the requests that were meant for the old one."""
-        old = self._process_marks.pop(target, None)
-        new = _Callee(mark)
-        if old is not None and mark != RESTORED:
-            new.lost_preparation = old.preparation | old.lost_preparation
-            for pending in self._pending.values():
-                if pending.target == target:
-                    pending.spans_restart = True
-        self._process_marks[target] = new
-        if len(self._process_marks) > MOST_MARKS:
-            del self._process_marks[next(iter(self._process_marks))]
-        return new
-
     def forget(self, actor: str) -> None:
         """Drop the records of an actor that is gone for good."""
         with self._lock:
@@ -404,10 +366,9 @@ class Requests:
         self.forget_calls(lambda target: target[0] == actor)
 
     def forget_calls(self, is_obsolete: Callable[[Address], bool]) -> None:
-        """Forget the answered calls to some targets, so that a new process there causes no warning."""
+        """Forget the answered calls to some targets, so that no later task depends on them."""
         with self._lock:
-            for target in list(filter(is_obsolete, self._process_marks)):
-                del self._process_marks[target]
+            self._preparations.forget(is_obsolete)
 
     def returned(self, request_id: str) -> bool:
         """Record that the request was returned. Return false if it is not in the table."""

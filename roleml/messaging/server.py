@@ -31,6 +31,7 @@ from roleml.messaging.envelope import (
     with_remark,
 )
 from roleml.messaging.exceptions import CodecError, DecodeError, InvocationRefusedError
+from roleml.messaging.preparations import AnswerMarks
 from roleml.messaging.signing import SigningCodec
 from roleml.messaging.stats import MessageStats
 from roleml.messaging.tracing import Tracing
@@ -117,8 +118,8 @@ class Server:
         self.describe: Describe = _describe_plainly
         self.pace: Pace | None = None
         self.tracing: Tracing | None = None
-        #: by endpoint, then by kind and channel: the process mark of its answers
-        self.process_marks: dict[str, dict[tuple[Kind, str], int]] = {}
+        #: by endpoint: what its answers tell a caller about restarts
+        self.answer_marks: dict[str, AnswerMarks] = {}
         #: by endpoint: the mark of its current role object, for requests that ask which process answers them
         self.role_marks: dict[str, int] = {}
         #: by endpoint and channel
@@ -338,6 +339,8 @@ class Server:
         started: Started,
     ) -> None:
         task = None if cancellation is None else (envelope.source[0], envelope.id)
+        if marks := self.answer_marks.get(envelope.target[1]):  # now, since the handler may save its role
+            envelope = envelope._replace(checkpoint=marks.checkpoint_of(envelope.kind))
         try:
             if task is None or task in self._tasks:
                 value = self._handle(envelope, cancellation, held, started)
@@ -438,16 +441,17 @@ class Server:
             note = self._account.note_for_reply(serving, nbytes)
         elif to.note is not None and to.note.purpose:
             note = Note(to.note.purpose)
-        marks = self.process_marks.get(to.target[1])
-        mark = marks.get((to.kind, to.channel), 0) if marks else 0
+        marks = self.answer_marks.get(to.target[1])
+        mark, checkpoint = 0, 0
+        if marks and (to.kind, to.channel) in marks.channels:
+            mark, checkpoint = marks.process, to.checkpoint
         process = ""
         if to.incarnation:
             process = self._transport.incarnation
             if to.kind is Kind.TASK or to.channel == IN_SERVICE:
                 mark = self.role_marks.get(to.target[1], 0)
-        envelope = Envelope(
-            kind, to.id, to.target, to.source, to.channel, mark, answer, "", "", remark, note, process
-        )
+        route = to.id, to.target, to.source, to.channel
+        envelope = Envelope(kind, *route, mark, answer, "", "", remark, note, process, checkpoint)
         self._stats.add_message([] if to.kind is Kind.CONTROL else [envelope], body.nbytes)
         self._transport.send(self._codec.sign([envelope], body) if body.pickled else [envelope], body)
 

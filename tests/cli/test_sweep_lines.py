@@ -51,17 +51,49 @@ def test_a_sweep_tells_its_progress_and_continues_with_new_values(capsys: pytest
         "3/3 value=0.5,seed=0",
         "best by val_accuracy (0.75): value=0.75",
     ]
-    with Path("toy_runs.py").open("a", encoding="utf-8") as file:
-        file.write("CHANGED = True\n")
     assert main([*SWEEP, "--set=value=0.875"]) == 0
-    *lines, best = said(capsys)
-    assert best.startswith("best by val_accuracy (0.875): value=0.875 code=")
-    assert lines == [
-        "warning: complete runs used an earlier toy_runs.py; --again repeats them",
+    assert said(capsys) == [
         "2 of 3 runs are complete already; --again repeats them",
         "1 run, 1 at a time",
         "1/1 value=0.875,seed=0",
+        "best by val_accuracy (0.875): value=0.875",
     ]
+
+
+def edit_code() -> None:
+    with Path("toy_runs.py").open("a", encoding="utf-8") as file:
+        file.write("CHANGED = True\n")
+
+
+def files_of_sweep() -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in Path("runs/sweep-toy").rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("remedy", [["--again"], ["-o", "other"]])
+def test_a_sweep_refuses_runs_of_code_that_was_edited(capsys: pytest.CaptureFixture[str], remedy) -> None:
+    assert main(SWEEP) == 0
+    before = files_of_sweep()
+    edit_code()
+    capsys.readouterr()
+    assert main([*SWEEP, "--set=value=0.5"]) == 2
+    table, error = capsys.readouterr()
+    assert "(toy_runs.py has been edited); add --again to repeat the runs, or -o with another folder" in error
+    assert (table, files_of_sweep()) == ("", before)
+    assert main([*SWEEP, *remedy]) == 0
+    assert "2 runs, 1 at a time" in said(capsys)
+
+
+def test_an_edit_during_a_sweep_gives_no_table(capsys: pytest.CaptureFixture[str], monkeypatch) -> None:
+    def with_edits(runs: list[PlannedRun], *_: object) -> Iterator[tuple[PlannedRun, int]]:
+        for ended in carried_out(runs):
+            edit_code()
+            yield ended
+
+    monkeypatch.setattr("roleml.simulation.sweep.pool.carried_out", with_edits)
+    assert main(SWEEP) == 2
+    table, error = capsys.readouterr()
+    assert "toy_runs.py changed during the sweep; add --again" in error
+    assert "accuracy" not in table
 
 
 def test_failed_runs_are_shown_with_the_end_of_their_logs(capsys: pytest.CaptureFixture[str]) -> None:

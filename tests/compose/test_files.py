@@ -95,7 +95,9 @@ def test_mounted_files_exist_and_only_the_results_are_writable() -> None:
     for service in with_cluster().values():
         for volume in service.get("volumes", []):
             source, _, rest = volume.partition(":")
-            if not source.startswith("."):
+            if not rest:  # an anonymous volume has the image's permissions, and everybody may write there
+                assert source == "/var/tmp"
+            elif not source.startswith("."):
                 assert source in load(FILES[0])["volumes"] | load(FILES[1])["volumes"]
             elif source == "./results":
                 assert rest == "/results"

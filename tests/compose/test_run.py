@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import shutil
 from collections.abc import Iterator
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 import pika
 import pytest
@@ -60,7 +61,8 @@ class Stack:
         """Return a service's command with the folders, the broker's address and the host name of the test."""
         words = []
         for word in services()[name]["command"]:
-            word = word.replace("/tmp/", f"{self.folder}/{host}-").replace("/brokers/", f"{ROOT}/brokers/")
+            word = re.sub(r"^(/var)?/tmp/", f"{self.folder}/{host}-", word)
+            word = word.replace("/brokers/", f"{ROOT}/brokers/")
             words.append(word.replace("broker:15672", f"127.0.0.1:{self.node.management_port}"))
         return [word.replace("{host}", host) for word in words]
 
@@ -102,7 +104,7 @@ def running(stack: Stack) -> Iterator[dict[str, Program]]:
         yield started
 
 
-def test_a_run_begins_again_after_a_restart_of_the_server_and_continues_with_a_replaced_client(
+def test_a_run_continues_after_a_restart_of_the_server_and_with_a_replaced_client(
     node: Node, tmp_path: Path
 ) -> None:
     stack = Stack(tmp_path, node)
@@ -111,14 +113,16 @@ def test_a_run_begins_again_after_a_restart_of_the_server_and_continues_with_a_r
         programs["server"].line_with("had a poor epoch")
         bindings = stack.header_bindings("x.client-host0.trainer.epoch-rated.where")
         assert {"x-match": "all", "a.poor": "n:1"} in bindings
+        conductor.line_with("round   2: ")
         programs["server"].kill()
         with stack.start("server", "server"):
             conductor.line_with("the server is back")
-            conductor.line_with("round   1: ")
+            conductor.line_with("round ")
             programs["host0"].kill()
             with stack.start("client", "host3"):
                 assert conductor.end() == 0, conductor.text
             again = stack.run("conductor")  # as in `docker compose up --scale client=5`
+    assert conductor.text.count("round   1: ") == 1
     assert "the run is complete" in again
     assert "accuracy" not in again
     summary = json.loads((tmp_path / "results/summary.json").read_text(encoding="utf-8"))
@@ -129,6 +133,12 @@ def test_a_run_begins_again_after_a_restart_of_the_server_and_continues_with_a_r
     assert sorted(asked) == list(range(ROUNDS + 1))  # one more for the begin
     assert asked[ROUNDS] == [f"client-host{number}/trainer" for number in (1, 2, 3)]
     assert (tmp_path / "results/model.npz").is_file()
+
+
+def test_the_server_keeps_its_checkpoint_in_a_volume_that_a_new_stack_does_not_get() -> None:
+    server = services()["server"]
+    folder = PurePosixPath(server["command"][server["command"].index("--checkpoint") + 1])
+    assert str(folder.parent) in server["volumes"]  # a path alone is an anonymous volume
 
 
 @pytest.mark.long

@@ -91,13 +91,13 @@ RINGS = {
     *(f"Ledger._{kind}" for kind in ("messages", "requests", "finished", "replies")),
     *("Process._last_events", "Chunks._failed", "Chunks._used", "LargeEvents._seen", "Outgoing.headers"),
     *("MessageStats._calls", "MessageStats._links"),  # 1,000 kinds of calls, and the bytes of 10,000 links
-    # for their return: 10,000 subscribers of a channel, 1,000 sources, and `MOST_MARKS` callees
+    # for their return: 10,000 subscribers of a channel, 1,000 sources, and `MOST_CALLEES` callees
     *(
         "Source.departures",
         "Source.unmet",
         "MissedEvents.ended",
-        "Requests._process_marks",
-        "_Callee.preparation",
+        "Preparations._callees",
+        "_Callee.usual",
     ),
 }
 #: Tables that vary all the time: timers (pika keeps cancelled ones until they are due), and callbacks of

@@ -93,10 +93,11 @@ def test_a_bad_run_ends_early_and_the_validation_ranks(capsys: pytest.CaptureFix
         assert told in text
         assert "best by val_accuracy (0.9): value=0.9\n" in text
         assert "ended early: val_accuracy was worse than the median in round 2" in table
-    Path("toy_runs.py").write_text(f"{TOY}# changed\n")
     assert main(["sweep", "search.yaml", "--set", "value=0.9,0", "--seeds", "2"]) == 0
-    assert "complete runs used an earlier toy_runs.py" in capsys.readouterr().err
     assert [each.name for each in Path("runs/sweep-search").glob("*seed=1")] == ["value=0.9,seed=1"]
+    Path("toy_runs.py").write_text(f"{TOY}# changed\n")
+    assert main(["sweep", "search.yaml", "--set", "value=0"]) == 2  # its only run has ended early
+    assert "toy_runs.py has been edited" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
@@ -102,6 +102,7 @@ class Checkpoints:
         #: the roles that the file has data of, with the number of that data: higher is newer
         self._kept: dict[str, int] = {}
         self._numbers = itertools.count(1)
+        self._last_numbers: dict[str, int] = {}
         self._random: Mapping[str, Any] = {}
         self._survived: list[tuple[str, str]] = []
         self._closed = False
@@ -134,6 +135,10 @@ class Checkpoints:
         """
         return list(self._survived)
 
+    def last_number(self, name: str) -> int:
+        """Return the number of a role's last checkpoint, or 0. Numbers also grow across processes."""
+        return self._last_numbers.get(name, 0)
+
     def start(self) -> None:
         """Take over the checkpoint, once the actor has its name at the broker.
 
@@ -158,17 +163,20 @@ class Checkpoints:
         self._once.reset_after_fork()
         self._belongs_to_parent = is_copy
 
-    def restore(self, name: str) -> bool:
+    def restore(self, name: str, *, will_run: bool = False) -> bool:
         """Restore the state of a role that is about to start, and of its elements. False if none is saved.
 
         Raises:
-            CheckpointError: the role or an element cannot load its state.
+            CheckpointError: the role or an element cannot load its state; or the role `will_run` from the
+                beginning, but with saved elements.
         """
         if self.enabled:
             self._unsaved.watch(name, self._roles[name])
         part = self._waiting.get(name)
         if part is None:
             return False
+        if will_run and "state" not in part:
+            self._refuse_repeated_run(name, part["elements"])
         for element_name, state in part["elements"].items():
             element = self._elements.find(name, element_name)
             if element is None:
@@ -191,6 +199,17 @@ class Checkpoints:
             rng_state.restore(self._random)
         logger.info("role %s continues from the checkpoint", name)
         return "state" in part or bool(part["elements"])
+
+    def _refuse_repeated_run(self, name: str, saved_elements: Collection[str]) -> None:
+        """Refuse to begin a `run()` again on elements that it has worked on, such as a half-trained model."""
+        cls = type(self._roles[name])
+        if saved_elements and not getattr(cls, "needs_no_checkpoint", False):
+            raise CheckpointError(
+                f"role {name!r} cannot resume: {self.path} has its {', '.join(saved_elements)}, but not the "
+                "progress of its run(), which would repeat its steps on what it has saved. Give "
+                f"{cls.__qualname__} state_dict and load_state_dict, and delete the file to start again. "
+                "If run() may begin again with these elements, set needs_no_checkpoint = True in its class"
+            )
 
     def _load(self, what: str, target: Stateful, state: Any) -> None:
         try:
@@ -327,7 +346,7 @@ class Checkpoints:
         if role is None:  # it has ended in the meantime
             return 0, {}
         with role.quiescent():
-            number = next(self._numbers)
+            number = self._last_numbers[name] = next(self._numbers)
             part: dict[str, Any] = {
                 "elements": self._elements.states(name),
                 "answers": self._once.answers(name),
@@ -336,7 +355,7 @@ class Checkpoints:
                 part["state"] = role.state_dict()
         if not any(part.values()) and "state" not in part:
             return number, {}
-        return number, {**part, "rounds": role.configured_rounds}
+        return number, {**part, "number": number, "rounds": role.configured_rounds}
 
     def _other_parts(self, path: Path, parts: Mapping[str, Any]) -> dict[str, Any]:
         """Return the data of all other roles in the last checkpoint."""
@@ -371,7 +390,9 @@ class Checkpoints:
             )
         logger.info("actor %s continues from the checkpoint of %s", self._actor, content["saved"])
         self._waiting = dict(content["roles"])
-        self._kept = dict.fromkeys(self._waiting, 0)
+        self._kept = {name: part.get("number", 1) for name, part in self._waiting.items()}
+        self._last_numbers = dict(self._kept)
+        self._numbers = itertools.count(max(self._kept.values(), default=0) + 1)
         self._random = content["random"]
         for part in self._waiting.values():
             self._once.restore(part["answers"])

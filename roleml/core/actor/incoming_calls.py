@@ -32,9 +32,10 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message, MessageHandler, as_message
 from roleml.core.status import ExecutionTicket, Status, StatusControl, StatusError
 from roleml.messaging.cancellation import current_cancellation
-from roleml.messaging.envelope import NOT_STARTED, RESTORED, STOPPING, Address, Kind, with_remark
+from roleml.messaging.envelope import NOT_STARTED, STOPPING, Address, Kind, with_remark
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
+from roleml.messaging.preparations import AnswerMarks
 from roleml.messaging.server import Job, NotTakenError, Request
 from roleml.shared.executors import Started
 from roleml.shared.forks import REMEDY, warn_once_among_siblings
@@ -80,7 +81,7 @@ class IncomingCalls:
         self._kept_payloads: dict[str, KeptPayload] = {}
         self._kept_versions: dict[str, KeptVersions] = {}
         # It has a generator of its own, since a virtual run may seed that of the system for its noise.
-        self._process_mark = random.Random().randrange(RESTORED + 1, 2**31)  # a 32-bit header
+        self._process_mark = random.Random().randrange(2, 2**31)  # a 32-bit header
         self._role_marks = itertools.count(1)
         self._starting = True
         self._leaving = False
@@ -118,8 +119,13 @@ class IncomingCalls:
         ]
         if tasks:
             services = [(Kind.SERVICE, channel) for channel in cls.services]
-            mark = RESTORED if restored else self._process_mark
-            self._mailbox.server.process_marks[name] = dict.fromkeys([*tasks, *services], mark)
+            last_checkpoint = partial(self._checkpoints.last_number, name)
+            self._mailbox.server.answer_marks[name] = AnswerMarks(
+                channels=frozenset([*tasks, *services]),
+                process=self._process_mark,
+                restored_checkpoint=last_checkpoint() if restored else 0,
+                last_checkpoint=last_checkpoint,
+            )
 
     def started(self) -> None:
         """Note that all initial roles exist: from now on, a missing role is an error of the caller."""
@@ -138,7 +144,7 @@ class IncomingCalls:
         self._roles.pop(name, None)
         self._kept_payloads.pop(name, None)
         self._kept_versions.pop(name, None)
-        self._mailbox.server.process_marks.pop(name, None)
+        self._mailbox.server.answer_marks.pop(name, None)
         self._mailbox.server.role_marks.pop(name, None)
         self._mailbox.server.limit_tasks(name, {})
         self._mailbox.transport.unbind(name, keep_tasks=keep_tasks)

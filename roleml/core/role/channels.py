@@ -343,9 +343,8 @@ def Task(  # noqa: N802
     Otherwise like :func:`Service`. A checkpoint includes the result. If the task is redelivered, to this
     process or to a later one that resumes, it does not run again.
 
-    The caller logs a warning if the role has restarted without its state before it answers. With
-    `self_contained=True`, there is no such warning: the task does not depend on earlier calls, or deals with
-    their loss itself.
+    The task fails as lost if the role has restarted without the effects of its caller's service calls. With
+    `self_contained=True`, it does not: it needs no earlier calls, or deals with their loss itself.
 
     With `concurrency=N`, a role runs at most N tasks of this channel at a time, whoever calls them. Further
     ones wait in order, without a thread, and on disk if they are many. They can be cancelled, and delay no

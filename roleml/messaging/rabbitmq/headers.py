@@ -33,7 +33,7 @@ FOLLOWS = "follows"
 #: The headers of a message that consists of its envelope and a body.
 PLAIN = frozenset(
     {"kind", "id", "from", "to", "channel", "sequence", "answer", "seal", "trace", "key", "cost"}
-    | {"boot", FOLLOWS}
+    | {"boot", "checkpoint", FOLLOWS}
 )
 _KINDS = {kind.value: kind for kind in Kind}
 _ANSWERS = {answer.value: answer for answer in Answer}
@@ -84,6 +84,8 @@ def headers_of(envelope: Envelope) -> dict[str, Any]:
         headers["cost"] = note_to_text(envelope.note)
     if envelope.incarnation:
         headers["boot"] = envelope.incarnation
+    if envelope.checkpoint:
+        headers["checkpoint"] = envelope.checkpoint
     return headers
 
 
@@ -121,13 +123,14 @@ def envelope_of(
             source,
             target,
             headers["channel"],
-            _sequence(headers) if "sequence" in headers else 0,
+            _count(headers, "sequence") if "sequence" in headers else 0,
             _choice(headers, "answer", _ANSWERS) if kind is Kind.RESULT or "answer" in headers else None,
             _text(headers, "seal") if "seal" in headers else "",
             _text(headers, "trace") if "trace" in headers else "",
             _text(headers, "key") if "key" in headers else "",
             note_from_text(headers["cost"]) if "cost" in headers else None,
             _label(headers, "boot") if "boot" in headers else "",
+            _count(headers, "checkpoint") if "checkpoint" in headers else 0,
         )
     except KeyError as e:
         raise wrong_header(e.args[0], "is missing") from None
@@ -173,8 +176,8 @@ def _address(headers: Mapping[str, Any], name: str) -> tuple[str, str]:
     return actor, endpoint
 
 
-def _sequence(headers: Mapping[str, Any]) -> int:
-    value = headers["sequence"]
+def _count(headers: Mapping[str, Any], name: str) -> int:
+    value = headers[name]
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        raise wrong_header("sequence", "is not an integer of at least 0")
+        raise wrong_header(name, "is not an integer of at least 0")
     return value

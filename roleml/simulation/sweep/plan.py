@@ -31,7 +31,7 @@ from roleml.runs.compare.differences import (
 )
 from roleml.runs.compare.versions import keys_of_one_version
 from roleml.runs.compat import LossUnit
-from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
+from roleml.runs.folder import CODE, CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum, with_moved_paths
 from roleml.runs.json_values import plain
 from roleml.runs.lock import locked
@@ -39,6 +39,7 @@ from roleml.runs.notes import RunNotes
 from roleml.runs.options import IN_SWEEP, OPTIONS
 from roleml.runs.run import Run, has_first_guesses, set_aside
 from roleml.runs.settings import SettingError, replaced, settings
+from roleml.runs.user_code import changed_modules, differing_modules
 from roleml.shared.limits import check_limit
 from roleml.shared.paths import exists
 from roleml.shared.usage import CommandError, reading
@@ -69,6 +70,8 @@ class PlannedRun:
     options: Mapping[str, Any] | None = None
     #: the position of its combination among those of the sweep
     position: int = 0
+    #: the folders of the user's code
+    sources: Sequence[str] = ()
     #: True if an unnoticed failure of a handler fails the run
     is_strict: bool = True
 
@@ -128,7 +131,7 @@ class PlannedRun:
         return str((self.config.get("experiment") or {}).get("clock")).lower() == "virtual"
 
     def refuse_other_results(self) -> None:
-        """Raise CommandError if the folder has the results of another configuration, or of other data."""
+        """Raise CommandError if the folder has the results of another configuration, data or code."""
         if not (self.done or self.ended_early):
             return
         run = Run.read(self.folder)
@@ -137,6 +140,8 @@ class PlannedRun:
         saved = (run.settings or {}).get(DATA_CHECKSUM)
         if not changed and saved is not None and saved != data_checksum(self.config):
             changed.append("its data files have changed")
+        edited = changed_modules(self.folder / CODE, self.sources, self.config)
+        changed += [f"{name} has been edited" for name in edited]
         if changed:
             raise CommandError(
                 f"{self.folder} has results of another configuration ({', '.join(changed[:5])}); "
@@ -233,6 +238,15 @@ def _with_settings(
     return changed
 
 
+def refuse_mixed_code(runs: Sequence[PlannedRun]) -> None:
+    """Raise CommandError if the complete runs have used different versions of a source file."""
+    if edited := differing_modules(each.folder / CODE for each in runs if each.done):
+        raise CommandError(
+            f"the runs have different code, since {', '.join(edited)} changed during the sweep; add --again "
+            "to repeat them, or see the results of each version with 'roleml compare'"
+        )
+
+
 def incomparable(runs: Sequence[PlannedRun]) -> list[PlannedRun]:
     """Return the complete runs of an older release whose loss cannot be converted to the others' unit."""
     earlier = [each for each in runs if each.done and _has_loss_in_other_unit(Run.read(each.folder))]
@@ -296,7 +310,7 @@ def planned(
             config = _with_outputs_in_run_folder(changed.config)
             if not holds_run(own):
                 own = next((each for each in undescribed if not _changed_settings(each, config)), own)
-            runs.append(PlannedRun(own, config, chosen, short_options(first.short), position))
+            runs.append(PlannedRun(own, config, chosen, short_options(first.short), position, first.sources))
     return runs
 
 

@@ -170,7 +170,7 @@ class PoolContract:
         repetition = "lab/boss.workers repeats a job of 'hold', since a/worker has not finished it"
         wait_until(lambda: repetition in caplog.messages)
 
-    def test_a_member_that_returns_gets_new_jobs_without_a_warning(self, actors, caplog):
+    def test_a_member_that_returns_gets_new_jobs(self, actors):
         first = start_worker(actors, "a")
         pool = boss(actors, "a").workers
         assert result(pool.submit("square", {"n": 2})) == 4
@@ -179,7 +179,6 @@ class PoolContract:
         first.base.kill()
         start_worker(actors, "a", holds=False)
         assert list(map(result, futures)) == [("a", n) for n in range(3)]
-        assert not [text for text in complaints(caplog) if "restored no state" in text]
 
     def test_a_fatal_job_fails_after_its_attempts_and_spares_the_other_members(self, actors):
         began = queue.SimpleQueue()

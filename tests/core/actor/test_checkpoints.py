@@ -141,8 +141,9 @@ def test_an_actor_continues_from_its_last_checkpoint(actors: Actors, probe: Prob
     second = Counting()
     start(actors, tmp_path, second)
     assert (second.count, second.tally().n) == (1, 10)
-    assert probe.call_task(at("A/role"), "work").result(DEADLINE_S) == 2
-    assert content(tmp_path)["roles"]["role"]["state"]["count"] == 2
+    assert probe.call(at("A/role"), "bump") == 2
+    assert probe.call_task(at("A/role"), "work").result(DEADLINE_S) == 3
+    assert content(tmp_path)["roles"]["role"]["state"]["count"] == 3
 
 
 def test_a_handler_that_a_stop_has_abandoned_saves_nothing(

@@ -1,7 +1,8 @@
-"""A caller is warned if its task is answered by a process that has lost the effects of earlier calls."""
+"""A task fails as lost if it is answered by a process that lacks the effects of earlier service calls."""
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,22 @@ class Trainer(rml.Role):
     @rml.Service(expand=True, checkpoint=True)
     def take(self, _: rml.RoleInstanceID, weight: int) -> None:
         self.weight = weight
+
+    @rml.Service(expand=True)
+    def take_unsaved(self, _: rml.RoleInstanceID, weight: int) -> None:
+        if weight < 0:
+            raise ValueError("a weight is positive")
+        self.weight = weight
+
+    @rml.Service(expand=True)
+    def take_and_save(self, _: rml.RoleInstanceID, weight: int) -> None:
+        self.weight = weight
+        self.save_checkpoint()
+
+    @rml.Task(expand=True, checkpoint=True)
+    def step(self, _: rml.RoleInstanceID) -> int:
+        self.weight += 1
+        return self.weight
 
     @rml.Task(expand=True)
     def train(self, _: rml.RoleInstanceID) -> int:
@@ -42,43 +59,110 @@ class Trainer(rml.Role):
         self.weight = state_dict["weight"]
 
 
-def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
-    return [text.partition(" was ")[0] for text in caplog.messages if "restored no state" in text]
+class Site:
+    """A trainer that can be restarted, and its caller."""
+
+    def __init__(self, actors: Actors, folder: Path | None = None, **options: Any) -> None:
+        self._actors = actors
+        self._options = options | ({"checkpoint": folder, "resume": True} if folder else {})
+        self._start()
+        self.server = Probe()
+        actors.start("centre", {"server": self.server}, **options)
+
+    def _start(self, gate: Gate | None = None) -> None:
+        self.trainer = Trainer()
+        self.trainer.gate = gate
+        self._edge = self._actors.start("edge", {"trainer": self.trainer}, **self._options)
+
+    def restart(self) -> None:
+        self._edge.kill()
+        self._start(self.trainer.gate)
+
+    def call(self, service: str, **args: int) -> None:
+        self.server.call(TRAINER, service, args)
+
+    def result(self, task: str, **args: int) -> int | str:
+        return outcome(self.server.call_task(TRAINER, task, args))
 
 
-@pytest.mark.parametrize("remedy", [None, "checkpoint", "sent again", "self-contained"])
-def test_a_result_after_a_restart_is_right_or_has_one_warning(
-    actors: Actors, caplog: pytest.LogCaptureFixture, tmp_path: Path, remedy: str | None
+def outcome(task: rml.TaskInvocation) -> int | str:
+    """Return a task's result, or the services that its error names as lost."""
+    try:
+        return task.result(DEADLINE_S)
+    except rml.HandlerError as error:
+        if not error.lost:
+            raise
+        return re.search(r"without the effects of your calls of (.*?)\. Repeat", str(error))[1]
+
+
+def test_each_task_fails_until_its_preparation_is_repeated(actors: Actors) -> None:
+    site = Site(actors)
+    site.call("take-unsaved", weight=100)
+    site.restart()
+    site.call("size")  # another service does not bring the weight back, nor does a failed call
+    with pytest.raises(rml.HandlerError):
+        site.call("take-unsaved", weight=-1)
+    assert [site.result("train") for _ in range(2)] == ["'take-unsaved'"] * 2
+    assert site.result("train-this", weight=100) == 101
+    site.call("take-unsaved", weight=100)
+    assert site.result("train") == 101
+
+
+def test_a_service_after_the_first_task_prepares_the_next_one(actors: Actors) -> None:
+    site = Site(actors)
+    assert site.result("train") == 1
+    site.call("take", weight=100)
+    site.restart()
+    assert site.result("train") == "'take'"
+
+
+@pytest.mark.parametrize("has_checkpoints", [False, True])
+def test_a_service_that_fetches_a_result_need_not_be_repeated(
+    actors: Actors, tmp_path: Path, has_checkpoints: bool
 ) -> None:
-    options = {"checkpoint": tmp_path, "resume": True} if remedy == "checkpoint" else {}
-    server = Probe()
-    edge = actors.start("edge", {"trainer": Trainer()}, **options)
-    actors.start("centre", {"server": server})
-    server.call(TRAINER, "take", {"weight": 100})
-    edge.kill()
-    actors.start("edge", {"trainer": Trainer()}, **options)
-    if remedy == "sent again":
-        server.call(TRAINER, "take", {"weight": 100})
-    server.call(TRAINER, "size")  # another service does not bring the weight back
-    task = ("train-this", {"weight": 100}) if remedy == "self-contained" else ("train", {})
+    site = Site(actors, tmp_path if has_checkpoints else None)
+    site.call("take", weight=100)
+    assert site.result("step") == 101
+    site.call("size")
+    site.restart()
+    if not has_checkpoints:
+        site.call("take", weight=101)
+    assert site.result("step") == 102
+
+
+@pytest.mark.parametrize("service", ["take", "take-and-save"])
+def test_a_saved_service_survives_each_restart(actors: Actors, tmp_path: Path, service: str) -> None:
+    site = Site(actors, tmp_path)
+    site.call(service, weight=100)
     for _ in range(2):
-        assert server.call_task(TRAINER, *task).result(DEADLINE_S) == (101 if remedy else 1)
-    assert warnings(caplog) == ([] if remedy else ["the task edge/trainer.train of centre/server"])
+        site.restart()
+        assert site.result("train") == 101
 
 
-def test_a_task_that_runs_again_warns_its_caller(
-    broker_url: str, actors: Actors, caplog: pytest.LogCaptureFixture
+def test_a_checkpoint_has_only_the_calls_before_it(broker_url: str, actors: Actors, tmp_path: Path) -> None:
+    site = Site(actors, tmp_path, broker=broker_url)
+    site.call("take-unsaved", weight=100)
+    assert site.result("step") == 101
+    site.restart()
+    assert site.result("step") == 102
+    site.call("take-unsaved", weight=200)
+    for _ in range(2):  # the checkpoint of the first wrong step must not count either
+        site.restart()
+        assert site.result("step") == "'take-unsaved'"
+
+
+@pytest.mark.parametrize(("is_prepared", "expected"), [(True, "'take'"), (False, 1)])
+def test_a_task_that_runs_again_is_lost_only_if_it_was_prepared(
+    broker_url: str, actors: Actors, is_prepared: bool, expected: int | str
 ) -> None:
-    server, first, second = Probe(), Trainer(), Trainer()
-    first.gate = second.gate = gate = Gate()
-    edge = actors.start("edge", {"trainer": first}, broker=broker_url)
-    actors.start("centre", {"server": server}, broker=broker_url)
-    server.call(TRAINER, "take", {"weight": 100})
-    task = server.call_task(TRAINER, "train")
+    site = Site(actors, broker=broker_url)
+    site.trainer.gate = gate = Gate()
+    if is_prepared:
+        site.call("take", weight=100)
+    task = site.server.call_task(TRAINER, "train")
     gate.entered()
-    edge.kill()
-    actors.start("edge", {"trainer": second}, broker=broker_url)
+    site.restart()
     gate.entered()
+    site.call("take", weight=100 if is_prepared else 0)  # too late for the running task
     gate.open()
-    assert task.result(DEADLINE_S) == 1
-    assert warnings(caplog) == ["the task edge/trainer.train of centre/server"]
+    assert outcome(task) == expected

@@ -143,7 +143,7 @@ def test_a_restarted_peer_warns_if_it_waits_for_the_observer(is_away, checkpoint
     run = train(peers.Hermits, devices, clients=3, rounds=9, checkpoint=checkpoint)
     log = (run.folder / "logs.jsonl").read_text()
     assert log.count("takes no turn until the observer") == is_away
-    assert "restored no state" not in log
+    assert "without the effects of your calls" not in log
 
 
 @pytest.mark.parametrize("restarts", [False, True])

@@ -479,7 +479,7 @@ def test_calls_to_the_last_deployment_cast_no_doubt_on_a_result(
     lab.await_log("deployed the roles of board again")
     lab.type(f"configure {file} {flag}")
     lab.type(f"call {after}")
-    assert "restored no state" not in lab.warnings
+    assert "without the effects of your calls" not in lab.warnings
 
 
 # edited code
