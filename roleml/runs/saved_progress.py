@@ -220,7 +220,7 @@ class ProgressWatch:
                 advice = f"To continue it, {HOW_TO_SAVE}"
             with self._actor.ctx.activate():
                 logger.warning(
-                    "the checkpoints have no progress of %s, so its run() starts from scratch on resume. %s. "
+                    "the checkpoints have no progress of %s, so a resume cannot continue its run(). %s. "
                     "If it has nothing to save, set needs_no_checkpoint = True in its class",
                     name,
                     advice,

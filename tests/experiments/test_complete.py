@@ -437,7 +437,9 @@ def test_a_resume_in_processes_names_a_run_without_progress_once(
     assert simulate(*RESUME, "--processes", "--broker", double_url) == (0, "complete")
     (warning,) = json.loads(Path("out/outcome.json").read_text())["warnings"]
     assert "the checkpoints have no state of server" in warning
-    assert "starts from scratch on resume" not in "".join(capfd.readouterr())  # the sentence of `roleml run`
+    assert "cannot continue its run()" not in "".join(
+        capfd.readouterr()
+    )  # the sentence of `roleml run`
 
 
 def test_a_batch_without_saved_progress_begins_a_new_run(app: Application) -> None:

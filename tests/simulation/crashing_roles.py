@@ -327,3 +327,25 @@ class Searcher(rml.Role, rml.Runnable):
 
     def run(self):
         write_with_time(self.workers.submit("wait", {"seconds": 100}).exception())
+
+
+class Steps:
+    count = 0
+
+    def state_dict(self):
+        return {"count": self.count}
+
+    def load_state_dict(self, state_dict):
+        self.count = state_dict["count"]
+
+
+class StatelessLearner(rml.Role, rml.Runnable):
+    """A role that saves its model, but not its progress."""
+
+    model = rml.Element(Steps, default_constructor=Steps)
+
+    def run(self):
+        for _ in range(5):
+            self.model().count += 1
+            self.save_checkpoint()
+            time.sleep(1)

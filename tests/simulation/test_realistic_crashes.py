@@ -41,6 +41,13 @@ def diary():
     return Path("diary").read_text(encoding="utf-8").splitlines()
 
 
+def test_a_restart_whose_checkpoint_is_refused_fails_the_run():
+    profile = {"name": "center", "roles": {"learner": f"{ROLES}.StatelessLearner"}}
+    crashing = config(profile | {"checkpoint": "saved"}, devices={"center": DOWN_FOR_A_WHILE})
+    with pytest.raises(RunEndedError, match="role 'learner' cannot resume"):
+        run(Experiment(Path("app.yaml").absolute(), crashing).quieter())
+
+
 # stored tasks
 
 

@@ -115,6 +115,16 @@ def test_a_spare_does_not_know_the_runs_token_and_takes_an_actor_only_after_the_
     assert lab.orders("a").runs == [offer]
 
 
+def test_an_actor_that_moves_back_to_its_first_site_has_moved_twice():
+    lab = Lab("a", "b")
+    ticket = elastic(lab, ["w1"])
+    for moves, (lost, spare) in enumerate(["ab", "ba"], 1):
+        lab.connected.add(spare)
+        lab.leave(lost)
+        lab.after(21)
+        assert (ticket.hosts, ticket.moves) == ({"w1": spare}, {"w1": moves})
+
+
 def test_an_idle_spare_is_asked_whether_the_broker_is_there():
     lab = Lab("a", "b")
     ticket = elastic(lab, ["w1"])

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import threading
+from contextlib import contextmanager
+
+import pytest
+
 import roleml.essentials as rml
 from roleml.hub.execution.run_actor import RunActor
 from roleml.hub.execution.run_book import RunBook
@@ -32,3 +37,65 @@ def test_a_role_that_is_removed_at_the_gate_neither_waits_for_the_book_nor_is_aw
     finally:
         gate.close()
         actor.leave(DEADLINE_S)
+
+
+class Model:
+    steps = 0
+
+    def state_dict(self):
+        return {"steps": self.steps}
+
+    def load_state_dict(self, state_dict):
+        self.steps = state_dict["steps"]
+
+
+class Learner(rml.Role, rml.Runnable):
+    model = rml.Element(Model, default_constructor=Model)
+    policy = rml.LatestValue("worker", "adopt")
+
+    def run(self):
+        self.model().steps += 1
+        self.policy.publish({"origin": "run"})
+
+
+class Worker(rml.Role):
+    origin = None
+
+    @rml.Task(expand=True, concurrency=1)
+    def adopt(self, _, origin):
+        self.origin = origin
+
+
+@contextmanager
+def process(folder, before_admission=lambda _: None):
+    """Start a process of a live run, and yield its roles once the gate has dealt with their `run()`."""
+    learner, worker, has_ended = Learner(), Worker(), threading.Event()
+    roles = {"learner": learner, "worker": worker}
+    options = {"checkpoint": folder, "resume": True, "relationships": {"worker": ["center/worker"]}}
+    actor = Actors().make("center", roles, cls=RunActor, **options)
+    book = RunBook(folder, ["center"], ().__contains__)
+    book.open(lambda _: None)
+    gate = RunGate(actor, roles, folder, book, lambda _: None)
+    actor.when_returned(lambda *_: has_ended.set())
+    try:
+        actor.start()
+        before_admission(learner)
+        gate.open()
+        assert has_ended.wait(DEADLINE_S)
+        assert learner.policy.flush(DEADLINE_S)
+        yield learner, worker
+    finally:
+        gate.close()
+        actor.leave(DEADLINE_S)
+
+
+@pytest.mark.parametrize("origin", ["run", "handler"])
+def test_a_returned_run_leaves_its_model_and_its_value_unless_a_handler_has_a_newer_one(tmp_path, origin):
+    def publish_in_handler(learner):
+        if origin == "handler":
+            learner.policy.publish({"origin": origin})
+
+    with process(tmp_path):
+        pass
+    with process(tmp_path, publish_in_handler) as (learner, worker):
+        assert (learner.model().steps, worker.origin) == (1, origin)

@@ -248,6 +248,16 @@ def test_late_boards_are_each_logged_and_a_mismatching_one_is_blamed_alone(lab: 
     assert lab.members("server", "worker") == [f"board{number}/worker" for number in (1, 2, 4, 5)]
 
 
+def test_attach_takes_a_file_whose_keys_have_another_order(lab: Lab) -> None:
+    worker = {"class": WORKER, "options": {"index": 7}}
+    lab.boot("board1")
+    lab.type(f"configure {lab.write('board1', roles={'board1': {'worker': worker}})}")
+    deployed = lab.made["board1"].roles["worker"]
+    lab.start_conductor()
+    lab.type(f"attach {lab.write('board1', roles={'board1': {'worker': dict(reversed(worker.items()))}})}")
+    assert lab.made["board1"].roles["worker"] is deployed
+
+
 def test_attach_names_an_own_role_that_stands_in_for_one_of_the_file(lab: Lab) -> None:
     lab.boot("board1", {"worker": Worker(), "unnamed": Worker()})
     lab.type(f"attach {lab.write('board1', roles={'board1': {'worker': f'{HERE}.Server'}})}")
