@@ -8,6 +8,7 @@ from collections import OrderedDict
 from pathlib import Path
 from typing import Any
 
+import ml_dtypes
 import numpy as np
 import pytest
 import torch
@@ -400,3 +401,41 @@ def test_a_hostile_description_of_an_array_is_a_decode_error(description: Any, s
         header = msgpack.packb([msgpack.ExtType(tag, b""), kind, shape, 0], **packed)
         with pytest.raises(DecodeError):
             codec.decode(Body(header, (memory,)))
+
+
+@pytest.mark.parametrize("name", ["bfloat16", "float8_e4m3fn", "float8_e5m2", "float8_e4m3fnuz", "int4"])
+def test_an_array_scalar_and_dtype_of_ml_dtypes_keep_their_type_and_values(name: str) -> None:
+    kind = getattr(ml_dtypes, name)
+    values = [[1, -2, 3], [0, 4, -6]]
+    array, transposed, scalar, dtype, record = sent(
+        [
+            np.array(values, kind),
+            np.array(values, kind).T,
+            kind(3),
+            np.dtype(kind),
+            np.array([(2,)], [("a", kind)]),
+        ]
+    )
+    assert {array.dtype, transposed.dtype, scalar.dtype, dtype, record["a"].dtype} == {np.dtype(kind)}
+    assert array.astype(int).tolist() == transposed.T.astype(int).tolist() == values
+    assert (type(scalar), int(scalar), int(record["a"][0])) == (kind, 3, 2)
+
+
+def test_the_bytes_of_a_bfloat16_array_are_those_of_torch() -> None:
+    values = np.linspace(-3, 3, 10_000, dtype=np.float32)
+    received = sent(values.astype(ml_dtypes.bfloat16))
+    assert received.tobytes() == torch.from_numpy(values).bfloat16().view(torch.uint8).numpy().tobytes()
+
+
+def test_a_receiver_without_ml_dtypes_names_the_package(monkeypatch: pytest.MonkeyPatch) -> None:
+    body = codec.encode(np.ones(2, ml_dtypes.bfloat16))
+    monkeypatch.setitem(sys.modules, "ml_dtypes", None)
+    with pytest.raises(DecodeError, match=r"dtype bfloat16 was received.*pip install ml_dtypes"):
+        codec.decode(body)
+
+
+@pytest.mark.parametrize("name", [b"finfo", b"later"])
+def test_a_name_that_is_not_a_dtype_of_ml_dtypes_is_rejected(name: bytes) -> None:
+    frame = bytes(codec.encode(np.ones(2, ml_dtypes.uint4)).to_frame())
+    with pytest.raises(DecodeError, match=f"has no dtype {name.decode()}"):
+        codec.decode(Body.from_frame(frame.replace(b"uint4", name)))

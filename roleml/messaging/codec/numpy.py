@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import re
 from collections.abc import Iterable
 from typing import Any
@@ -13,6 +14,8 @@ from roleml.messaging.exceptions import DecodeError
 
 # byte order, kind, size, unit of time: everything but objects
 _SIMPLE = re.compile(r"[<>|][biufcmMSUV]\d{1,10}(\[\d{0,10}[A-Za-z]{1,7}\])?")
+#: The package that gives NumPy the types bfloat16, float8_e4m3fn and others. JAX uses it.
+_ML_DTYPES = "ml_dtypes"
 
 
 def row_of_type(kind: type[Any]) -> Row | None:
@@ -77,6 +80,10 @@ def _describe(dtype: np.dtype[Any]) -> str | list[Any]:
     if dtype.subdtype is not None:
         base, shape = dtype.subdtype
         return ["array", _describe(base), list(shape)]
+    if dtype.type.__module__ == _ML_DTYPES:
+        if not dtype.isnative:
+            raise Unsupported(f"its dtype {dtype.name} has swapped bytes")
+        return [_ML_DTYPES, dtype.type.__name__]
     if dtype.names is None:
         code = str(dtype.str)
         if not _SIMPLE.fullmatch(code) or np.dtype(code) != dtype:
@@ -94,6 +101,8 @@ def _dtype(description: Any) -> np.dtype[Any]:
     match description:
         case str() if _SIMPLE.fullmatch(description):
             return np.dtype(description)
+        case ["ml_dtypes", str(name)]:
+            return _ml_dtype(name)
         case ["array", base, list(shape)]:
             return np.dtype((_dtype(base), tuple(shape)))
         case ["struct", list(names), list(formats), list(offsets), int(itemsize), bool(aligned)]:
@@ -102,6 +111,19 @@ def _dtype(description: Any) -> np.dtype[Any]:
             dtype: np.dtype[Any] = np.dtype(spec, align=aligned)
             return dtype
     raise DecodeError(f"the dtype {shown(description)} is unknown, or cannot be sent")
+
+
+def _ml_dtype(name: str) -> np.dtype[Any]:
+    """Return a dtype of the package `ml_dtypes`, such as bfloat16."""
+    try:
+        package = importlib.import_module(_ML_DTYPES)
+    except ImportError as error:
+        text = f"a value of the dtype {shown(name)} was received, but {error}: pip install ml_dtypes"
+        raise DecodeError(text) from error
+    kind = vars(package).get(name)
+    if not (isinstance(kind, type) and issubclass(kind, np.generic)):
+        raise DecodeError(f"ml_dtypes {package.__version__} has no dtype {shown(name)}")
+    return np.dtype(kind)
 
 
 ARRAY = Row(64, np.ndarray, _array_parts, _array)

@@ -131,6 +131,8 @@ def find_row(kind: type[Any]) -> Row | None:
     if row := _row_of_type.get(kind) or row_of_class(kind):
         return row
     root = str(getattr(kind, "__module__", "")).partition(".")[0]
+    if root == "ml_dtypes":  # its scalars and dtypes extend those of NumPy
+        root = _NUMPY.name
     for package in (_NUMPY, _TORCH):
         if package.name == root:
             row = importlib.import_module(package.rows).row_of_type(kind)
