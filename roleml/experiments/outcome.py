@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from functools import cached_property
+from itertools import accumulate
+from operator import mul
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -22,14 +23,18 @@ from roleml.runs.reading.reader import Run as StoredRun
 from roleml.runs.result_lines import format_run_time
 from roleml.runs.run import Run
 from roleml.shared.intervals import ENDS
+from roleml.shared.limits import LIMITS
 from roleml.shared.printable import printable
 from roleml.shared.units import size
 
 #: The number of warnings that a summary repeats.
 MOST_WARNINGS = 5
 #: The largest result that `run()` of a role may return, as JSON.
-MOST_RESULT_BYTES = 64 << 10
-_TOO_LARGE = f"it has more than {MOST_RESULT_BYTES >> 10} KiB; use metrics or files for larger data"
+MOST_RESULT_BYTES = LIMITS["result size"].most
+_TOO_LARGE = (
+    f"it has more than {MOST_RESULT_BYTES >> 10} KiB, the limit 'result size'; "
+    "use metrics or files for larger data"
+)
 
 
 @dataclass(frozen=True)
@@ -181,17 +186,32 @@ def run_result(role: RoleInstanceID, value: object) -> dict[str, Any]:
     return result
 
 
-def _with_python_numbers(value: Any) -> Any:
-    """Convert the numbers and arrays of NumPy or torch in a value, also in its keys."""
-    if isinstance(value, Mapping):
-        return {_with_python_numbers(key): _with_python_numbers(item) for key, item in value.items()}
-    if isinstance(value, list | tuple):
-        return tuple(map(_with_python_numbers, value))
-    if isinstance(getattr(value, "shape", None), tuple) and hasattr(value, "tolist"):
-        if math.prod(value.shape) > MOST_RESULT_BYTES:  # its list might not fit into the memory
+def _with_python_numbers(result: Mapping[Any, Any]) -> Any:
+    """Convert the numbers and arrays of NumPy or torch in a result, also in its keys.
+
+    Raises ValueError before it converts more than a result may have, which might not fit into the memory.
+    """
+    least_bytes = 0
+
+    def count(nbytes: int) -> None:
+        nonlocal least_bytes
+        least_bytes += nbytes
+        if least_bytes > MOST_RESULT_BYTES:
             raise ValueError(_TOO_LARGE)
-        return value.tolist()
-    return value
+
+    def convert(value: Any) -> Any:
+        if isinstance(getattr(value, "shape", None), tuple) and hasattr(value, "tolist"):
+            if sum(accumulate(value.shape, mul)) > MOST_RESULT_BYTES:  # its numbers and inner lists
+                raise ValueError(_TOO_LARGE)
+            value = value.tolist()
+        count(1 + len(value) if isinstance(value, str) else 1)
+        if isinstance(value, Mapping):
+            return {convert(key): convert(item) for key, item in value.items()}
+        if isinstance(value, list | tuple):
+            return tuple(map(convert, value))
+        return value
+
+    return convert(result)
 
 
 def total(sent: Iterable[tuple[int, int]]) -> Sent:

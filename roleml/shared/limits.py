@@ -23,6 +23,8 @@ LIMITS = {
     "categories": Limit(100_000, "categories of an input column, and classes of a target"),
     "line length": Limit(50_000_000, "characters in one line of a CSV, text or JSON lines file"),
     "sweep runs": Limit(10_000, "runs of a sweep: its points times its seeds"),
+    "submitted actors": Limit(10_000, "actors in the profiles of a run that is submitted to a hub"),
+    "result size": Limit(65_536, "bytes of JSON in the dict that `run()` returns as a run's result"),
     "YAML size": Limit(100_000_000, "bytes of a YAML file"),
     "YAML nesting": Limit(100, "levels of lists and mappings, also through aliases and includes"),
     "YAML aliases": Limit(200_000, "values that aliases add, beyond 100 for each value that is written"),

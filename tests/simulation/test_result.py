@@ -110,6 +110,11 @@ def circular() -> dict[str, Any]:
         ({(1, 2): 1}, "it is not JSON .*tuple"),
         (circular(), "it is not JSON"),
         ({"a": np.broadcast_to(0.0, (10**6, 10**6))}, "it has more than 64 KiB"),
+        # Each of these would fill the memory if it were converted before it is measured.
+        ({"a": np.empty((10**12, 0))}, "it has more than 64 KiB"),
+        ({"a": [np.zeros(60_000)] * 10**6}, "it has more than 64 KiB"),
+        ({"a": [[[0] * 10**4] * 10**4] * 10**4}, "it has more than 64 KiB"),
+        ({"a": ["x" * 10**7] * 10**4}, "it has more than 64 KiB"),
     ],
 )
 def test_another_value_gives_an_error_with_the_role_and_the_reason(value: Any, reason: str) -> None:

@@ -300,3 +300,14 @@ def test_a_note_says_that_an_unsigned_run_lacks_its_own_code(key: Path | None) -
     said: list[str] = []
     submitted(actors(worker1={"roles": {"worker": "my_roles.Idle"}}), said, key)
     assert any("add --sign KEY" in line and "my_roles" in line for line in said) == (key is None)
+
+
+@pytest.mark.parametrize("section", [{}, {"experiment": COMMANDS}])
+@pytest.mark.parametrize(("count", "changes"), [(10_000, {}), (2, {"count": 10_000})])
+def test_too_many_actors_are_rejected_before_they_are_expanded(
+    monkeypatch: pytest.MonkeyPatch, section: dict[str, Any], count: int, changes: dict[str, int]
+) -> None:
+    monkeypatch.setattr("roleml.experiments.experiment.expand", lambda *_, **__: pytest.fail("expanded"))
+    config = {**RUN, **section, "profiles": [{"name": "center"}, {"name": "worker", "count": count}]}
+    with pytest.raises(CommandError, match="has 10,001 actors, and the limit 'submitted actors' is 10,000"):
+        submitted(config, **changes)

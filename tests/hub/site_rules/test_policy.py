@@ -209,7 +209,7 @@ def test_only_a_signed_run_has_modules_and_only_those_that_it_needs(tmp_path: Pa
 )
 def test_an_invalid_submission_is_not_unpacked(change: Any) -> None:
     with pytest.raises(
-        ValueError, match=r"outside of its folder|unknown key|not a submission|at most 10000 actors"
+        ValueError, match=r"outside of its folder|unknown key|not a submission|'submitted actors' is 10,000"
     ):
         Submission.unpack(Submission.of(replace(with_element(), **change)).pack())
 
