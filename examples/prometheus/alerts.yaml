@@ -75,13 +75,14 @@ groups:
           description: "'roleml devices --attention' lists the sites with problems."
 
       # If your rounds can take an hour, raise the offset. A run that logs no rounds or steps counts as stalled.
-      # No run can continue while the hub is paused.
+      # A run cannot continue while the hub, or a site that it waits for, is paused. Its hour begins again after such a pause.
       - alert: RoleMLRunStalled
         expr: |
           roleml_hub_run_hanging == 1
           or (
             roleml_hub_run_rounds_done == last_over_time(roleml_hub_run_rounds_done[1d] offset 1h)
-            unless on (job, instance) roleml_hub_paused == 1
+            unless on (job, instance) max_over_time(roleml_hub_paused[1h]) == 1
+            unless max_over_time(roleml_hub_run_paused[1h]) == 1
           )
           or on (job, instance) roleml:held_alerts{alertname="RoleMLRunStalled"}
         for: 5m

@@ -15,8 +15,9 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from roleml.cli.main import main
 from roleml.cli.prometheus.hub_collector import HubCollector, visible_overview
-from roleml.hub.common.messages import HUB, Activity, DeviceView, Overview, RunView
+from roleml.hub.common.messages import HUB, Activity, DeviceView, FleetCounts, Overview, RunView
 from roleml.hub.site_rules.settings import HubSettings
+from roleml.library.caveats import SiteAbsence
 from roleml.library.recorder.progress import Progress
 from roleml.shared.usage import CommandError
 from tests.actors import DEADLINE_S, wait_until
@@ -90,6 +91,23 @@ def test_beyond_a_thousand_sites_there_are_only_counts(invited, with_series):
     offline = [labels for _, labels in found if ("code", "site-offline") in labels]
     assert len(offline) == (7 if with_series else 1)
     assert value(found, "roleml_hub_sites_needing_attention") == 7 + len(invited)
+
+
+def test_a_run_is_paused_only_while_a_paused_site_holds_it_up():
+    sites = [DeviceView("north", "paused", "it works sat, sun"), DeviceView("south", "offline")]
+    hosts = {"client1": "north", "client2": "south"}
+    too_few = "it pauses, since it needs 2 sites, and has 1"
+    resting = FleetCounts(available=1, absent={SiteAbsence.PAUSED.value: 5})
+    offline = FleetCounts(available=1, absent={SiteAbsence.OFFLINE.value: 5})
+    runs = [
+        RunView(1, "alice", "a", "running", hosts=hosts, waiting={"north": "paused: it works sat, sun"}),
+        RunView(2, "alice", "a", "running", hosts=hosts, waiting={"south": "offline"}),
+        RunView(3, "alice", "a", "running", too_few, fleet=resting),
+        RunView(4, "alice", "a", "running", too_few, fleet=offline),
+        RunView(5, "alice", "a", "running", fleet=resting),
+    ]
+    found = exported(Overview("alice", runs, sites))
+    assert by_label(found, "roleml_hub_run_paused", "run") == {"1": 1, "2": 0, "3": 1, "4": 0, "5": 0}
 
 
 def test_an_open_run_has_its_rounds_and_scores():

@@ -134,6 +134,26 @@ CASES = {
         {f"roleml_hub_run_rounds_done{{{RUN}}}": "3x99", "roleml_hub_paused": "0x9 1x90"},
         {99: []},
     ),
+    "a run that goes on after its hub's hours, and then stalls": (
+        "RoleMLRunStalled",
+        {f"roleml_hub_run_rounds_done{{{RUN}}}": "3x169 4x99", "roleml_hub_paused": "0x29 1x119 0x120"},
+        {140: [], 157: [], 169: [], 234: [], 235: ["Run 7 of alice makes no progress."]},
+    ),
+    "a run that stays stuck after its site's hours, beside one whose sites have worked": (
+        "RoleMLRunStalled",
+        {
+            f"roleml_hub_run_rounds_done{{{RUN}}}": "3x220",
+            f"roleml_hub_run_paused{{{RUN}}}": "0x29 1x119 0x70",
+            'roleml_hub_run_rounds_done{run="8", owner="bob", name="lung"}': "3x150 stale",
+            'roleml_hub_run_paused{run="8", owner="bob", name="lung"}': "0x150 stale",
+        },
+        {
+            140: ["Run 8 of bob makes no progress."],
+            157: [],
+            210: [],
+            215: ["Run 7 of alice makes no progress."],
+        },
+    ),
     "a run that has ended": (
         "RoleMLRunStalled",
         {f"roleml_hub_run_rounds_done{{{RUN}}}": "0+1x9 stale"},

@@ -18,6 +18,7 @@ from roleml.cli.status.invitation import site_overview
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.common.health import FAILED_STATES, Problem, end_time, hub_problems
 from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView
+from roleml.library.caveats import SiteAbsence
 from roleml.shared.errors import RoleMLError
 from roleml.shared.overlapping import in_background
 from roleml.shared.printable import printable
@@ -133,7 +134,8 @@ def hub_families(overview: Overview, certificates: Mapping[str, float]) -> Itera
     if names_sites:
         yield from _site_series(sites, needing_attention)
     yield from _run_counts(overview.runs)
-    yield from _open_run_series([run for run in overview.runs if run.state in OPEN])
+    paused_sites = {site.name for site in sites if site.state == "paused"}
+    yield from _open_run_series([run for run in overview.runs if run.state in OPEN], paused_sites)
     yield _last_failure(overview.runs)
 
 
@@ -207,12 +209,13 @@ def _run_counts(runs: Sequence[RunView]) -> Iterator[Metric]:
     )
 
 
-def _open_run_series(runs: Sequence[RunView]) -> Iterator[Metric]:
+def _open_run_series(runs: Sequence[RunView], paused_sites: Set[str]) -> Iterator[Metric]:
     def family(name: str, description: str, *more_labels: str) -> GaugeMetricFamily:
         return GaugeMetricFamily(f"roleml_hub_run_{name}", description, labels=[*_RUN_LABELS, *more_labels])
 
     running = family("running", "1 if the run is running, and 0 while it is queued.")
     hanging = family("hanging", "1 if a process of a running run seems to hang.")
+    paused = family("paused", "1 if a running run waits for a paused site, as outside of its hours.")
     done = family("rounds_done", "Completed rounds of a running run.")
     planned = family("rounds_planned", "Planned rounds of a running run.")
     scores = family("score", "Latest value of a metric of a running run.", "metric")
@@ -222,13 +225,24 @@ def _open_run_series(runs: Sequence[RunView]) -> Iterator[Metric]:
         if run.state != "running":
             continue
         hanging.add_metric(labels, bool(run.hanging))
+        paused.add_metric(labels, _waits_for_paused_site(run, paused_sites))
         rounds_done, rounds_planned = run.rounds
         done.add_metric(labels, rounds_done)
         if rounds_planned is not None:
             planned.add_metric(labels, rounds_planned)
         for metric, value in run.metrics.items():
             scores.add_metric([*labels, printable(metric)], value)
-    yield from (running, hanging, done, planned, scores)
+    yield from (running, hanging, paused, done, planned, scores)
+
+
+def _waits_for_paused_site(run: RunView, paused_sites: Set[str]) -> bool:
+    """Return True if a paused site holds up a running run. A site that the run goes on without does not."""
+    if not paused_sites.isdisjoint(run.waiting):
+        return True
+    if run.fleet is None:
+        return False
+    has_too_few_sites = bool(run.reason)  # the only reason that an open run has while it is running
+    return has_too_few_sites and bool(run.fleet.absent.get(SiteAbsence.PAUSED.value))
 
 
 def _last_failure(runs: Sequence[RunView]) -> Metric:
