@@ -36,6 +36,8 @@ END = getattr(signal, "SIGUSR1", signal.SIGTERM)  # Windows lacks it; only a hub
 #: The exit codes of a process whose login, or whose queues, the broker has refused. An outage is `NO_BROKER`.
 NO_LOGIN = 77
 NO_QUEUES = 78
+#: The exit code of a process whose `run()` has failed since its checkpoint did not fit on the disk.
+NO_SPACE = 74
 #: The exit codes of a process that has reached a limit of the broker.
 AT_LIMIT = {limit: code for code, limit in enumerate(Limit, start=NO_QUEUES + 1)}
 

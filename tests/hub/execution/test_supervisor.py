@@ -21,15 +21,28 @@ from roleml.hub.common.messages import HUB, LOCKED_OUT, Activity, Assignment, fr
 from roleml.hub.common.site_use import SANDBOX, Use
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.execution import supervisor as module
-from roleml.hub.execution.job import AT_LIMIT, BROKER, DECLARED, END, JOB, SUBMISSION, Job, read_assignment
+from roleml.hub.execution.job import (
+    AT_LIMIT,
+    BROKER,
+    DECLARED,
+    END,
+    JOB,
+    NO_SPACE,
+    SUBMISSION,
+    Job,
+    read_assignment,
+)
 from roleml.hub.execution.login_watch import LoginWatch
+from roleml.hub.execution.pool_marks import PoolMarks
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.run_files import personal_model_folder, scores_file
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.ui.record_tables import run_details
+from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.errors import Limit
+from roleml.messaging.server import Cancellation, Request
 from roleml.runs.run import Run
 from roleml.shared.signals import SIGKILL
 
@@ -501,3 +514,97 @@ def test_a_site_that_gets_an_actor_after_it_has_lost_one_begins_anew(
     assert (len(machine.started), checkpoint.exists()) == (2, False)
     machine.after(5)
     assert not machine.started[1].signals
+
+
+def serve_job(machine: Machine, work: Any, *, of_pool: bool = True) -> None:
+    """Let the latest process run a handler."""
+    owner = "process" if of_pool else ""
+    cancellation = Cancellation(("center", "search"), ("client1", "worker"), "trial", "", owner)
+    request = Request(Kind.TASK, ("center", "search"), ("client1", "worker"), "trial", None)
+    PoolMarks(machine.started[-1].folder).run_handler(request._replace(cancellation=cancellation), work)
+
+
+def die_in_job(machine: Machine, *, of_pool: bool = True) -> None:
+    """Let the latest process die in a handler. The next process must not inherit its mark."""
+
+    def die() -> None:
+        machine.end(-SIGKILL)
+        machine.after(module.RESTART_S)
+        assert not PoolMarks(machine.started[-1].folder).is_in_job or machine.parts.activities()["one"].error
+        raise SystemExit
+
+    with pytest.raises(SystemExit):
+        serve_job(machine, die, of_pool=of_pool)
+
+
+def test_a_crash_in_a_job_is_not_blamed_on_the_site_while_other_jobs_succeed(machine: Machine) -> None:
+    machine.begin(ONE)
+    for _ in range(3):
+        serve_job(machine, lambda: None)
+        for _ in range(module.MOST_CRASHES_IN_JOBS - 1):
+            die_in_job(machine)
+    assert machine.parts.activities() == {"one": Activity()}
+    die_in_job(machine)
+    error = machine.parts.activities()["one"].error
+    assert error.startswith("its process died 30 times in jobs, and no job succeeded (SIGKILL")
+
+
+@pytest.mark.parametrize("when", ["at its start", "after a job", "in another task"])
+def test_a_site_that_crashes_outside_of_jobs_is_given_up(machine: Machine, when: str) -> None:
+    machine.begin(ONE)
+    die_in_job(machine)
+    for _ in range(module.MOST_CRASHES):
+        assert machine.parts.activities() == {"one": Activity()}
+        if when == "after a job":
+            serve_job(machine, lambda: None)
+        if when == "in another task":
+            die_in_job(machine, of_pool=False)
+        else:
+            machine.end(1)
+            machine.after(module.RESTART_S)
+    assert machine.parts.activities()["one"].error.startswith("its process died 5 times")
+
+
+def fill_disk_with_draft(machine: Machine, code: int) -> None:
+    """Let the latest process fill the disk with a file that its end removes."""
+    before = machine.free
+    if code != NO_SPACE:  # the supervisor notices it first
+        machine.free = 1e6
+        machine.after(0)
+        assert machine.started[-1].signals == [signal.SIGTERM]
+    machine.free = before
+    machine.end(code)
+    machine.after(module.RESTART_S)
+
+
+@pytest.mark.parametrize("code", [NO_SPACE, 128 + signal.SIGTERM])
+@pytest.mark.parametrize("remedy", ["more space", "another run"])
+def test_a_run_that_fills_the_disk_twice_keeps_the_site_paused(
+    machine: Machine, code: int, remedy: str
+) -> None:
+    machine.free = 400e6
+    machine.begin(ONE)
+    fill_disk_with_draft(machine, code)
+    assert (len(machine.started), machine.parts.paused()) == (2, "")
+    fill_disk_with_draft(machine, code)
+    machine.after(10 * module.STABLE_S)
+    reason = "its disk has no room for the files of its run, which needs at least 510 MB free"
+    assert (len(machine.started), machine.parts.paused()) == (2, reason)
+    assert machine.parts.activities() == {"one": Activity()}
+    if remedy == "more space":
+        machine.free = 510e6
+    else:
+        machine.want(TWO)
+    machine.after(0)
+    assert (len(machine.started), machine.parts.paused()) == (3, "")
+
+
+def test_a_disk_that_others_have_filled_needs_only_its_reserve_again(machine: Machine) -> None:
+    machine.begin(ONE)
+    for _ in range(3):
+        machine.free = 100e6
+        machine.after(0)
+        machine.end(128 + signal.SIGTERM)
+        machine.free = 200e6
+        machine.after(module.RESTART_S)
+    assert (len(machine.started), machine.parts.paused()) == (4, "")
