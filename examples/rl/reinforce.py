@@ -33,7 +33,8 @@ class Worker(rml.Role, rml.Runnable):
 
     def run(self) -> None:
         env = gymnasium.make("CartPole-v1")
-        env.np_random = np.random.default_rng([self.ctx.seed, *self.profile.name.encode()])
+        seeds = [self.ctx.seed, *self.profile.name.encode(), self.ctx.start_number]
+        env.np_random = np.random.default_rng(seeds)  # a restarted worker plays new episodes
         while self.has_policy.wait():
             version, theta, is_final = self.policy
             if is_final:

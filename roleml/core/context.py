@@ -484,6 +484,9 @@ class Context(NamedTuple):
     #: In a simulation: the trainer that answers for a client, by the client's name. It is a group trainer, or
     #: the client's own if the simulation restarts its actor after a loss. These clients count as online.
     group_trainers: Mapping[str, RoleInstanceID] = MappingProxyType({})
+    #: 0 at the actor's first start in a run, and higher after each restart by a hub, `batch` or a simulation.
+    #: Add it to the seed of your own generator, so that a restarted actor does not repeat its numbers.
+    start_number: int = 0
 
     @staticmethod
     def build(

@@ -43,6 +43,8 @@ class Launch:
     """The time that its handlers have to finish when it is stopped."""
     watches_progress: bool = True
     """False if the parent itself warns of roles that checkpoints cannot continue."""
+    start_number: int = 0
+    """See `Context.start_number`."""
 
     @property
     def name(self) -> str:
@@ -59,6 +61,7 @@ class Launch:
 
         builder = (self.builder_cls or ActorBuilder)()
         builder.load_config(self.config, self.marks)
+        builder.start_number = self.start_number
         return builder
 
     def changed(self, **config: Any) -> Launch:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import errno
 import os
+import random
 import signal
 from multiprocessing.context import SpawnProcess
 from pathlib import Path
@@ -84,6 +85,36 @@ def test_a_restarted_actor_continues_from_its_checkpoint(folder: Path) -> None:
             program.line_with(f"life {life}")
         program.interrupt()
         assert program.end() == 130, program.text
+
+
+DRAWING = """
+import os, random
+import roleml.essentials as rml
+
+class Drawing(rml.Role, rml.Runnable):
+    def __init__(self):
+        super().__init__()
+        self.built_with = random.random()
+
+    def run(self):
+        with open("draws", "a") as file:
+            print(self.ctx.start_number, self.built_with, random.random(), file=file)
+        if self.ctx.start_number == 0:
+            os._exit(7)
+"""
+
+
+def test_a_restarted_actor_is_built_alike_and_then_draws_new_numbers(folder: Path) -> None:
+    (folder / "drawing.py").write_text(DRAWING)
+    (folder / "one.yaml").write_text("name: one\nseed: 3\nroles: {d: drawing.Drawing}\n")
+    words = "roleml batch one.yaml --restart on-failure:1 --exit-when-done".split()
+    code, output = run_program(folder, *words)
+    assert code == 0, output
+    first, second = map(str.split, (folder / "draws").read_text().splitlines())
+    undisturbed = random.Random(3)
+    assert first == ["0", str(undisturbed.random()), str(undisturbed.random())]
+    assert second[:2] == ["1", first[1]]
+    assert second[2] != first[2]
 
 
 def write_dying(folder: Path) -> None:

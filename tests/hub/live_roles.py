@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import random
+import signal
 import sys
 import threading
 import time
@@ -287,3 +289,50 @@ class Caller(Greeted, rml.Runnable):
         except rml.HandlerError as error:
             answer = "lost" if error.lost else str(error)
         self.trace("called", [member.actor_name, answer])
+
+
+class Parameters(Traced):
+    @rml.Service(expand=True)
+    def pull(self, _):
+        self.trace("pulls")
+        self.hold()
+
+    @rml.Task(expand=True)
+    def work(self, _):
+        self.hold()
+
+
+class Puller(Counter):
+    def run(self):
+        self.step += 1
+        self.save_checkpoint()
+        self.trace("steps", self.step)
+        self.call("center", "pull")
+
+
+class Sampler(Traced):
+    """Saves a checkpoint in its first job. The jobs 2 and 3 kill its process."""
+
+    def state_dict(self):
+        return 1
+
+    def load_state_dict(self, state_dict):
+        pass
+
+    @rml.Task(expand=True)
+    def draw(self, _, x):
+        if x == 0:
+            self.save_checkpoint()
+        self.trace("draws", [self.ctx.start_number, self.built_with, random.random(), np.random.random()])
+        if x in (2, 3):
+            os.kill(os.getpid(), signal.SIGKILL)
+        return x
+
+
+class Estimator(Traced, rml.Runnable):
+    needs_no_checkpoint = True
+    workers = rml.WorkerPool("worker")
+
+    def run(self):
+        jobs = [self.workers.submit("draw", {"x": x}) for x in range(6)]
+        return {"outcomes": ["lost" if job.exception() else job.result() for job in jobs]}

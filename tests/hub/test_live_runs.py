@@ -350,3 +350,36 @@ def test_a_failed_handler_fails_submit_unless_it_is_not_strict(world, tmp_path, 
     assert code == expected, output
     assert "board1/role.on_made failed on server/role.made: ZeroDivisionError" in output
     assert ("pi1: board1/role.on_made failed" in output) == bool(expected)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commands", [False, True])
+def test_a_run_method_that_is_in_a_call_to_a_restarting_hub_begins_again(world, tmp_path, commands):
+    app = Application(tmp_path / "app", {"center": "Parameters", "worker1": "Puller"}, held=["center"])
+    if commands:
+        profiles = yaml.safe_load(app.file.read_text())["profiles"]
+        config = {
+            "profiles": [{"name": each["name"]} for each in profiles],
+            "roles": {each["name"]: each["roles"] for each in profiles},
+            "relationships": {"worker1": {"center": ["center/role"]}},
+            "experiment": {"commands": ["call center/role work"]},
+        }
+        write(app.file, config)
+    number = world.submit(app.file)
+    world.until(lambda: app.traces("pulls"))
+    world.end("hub", signal.SIGTERM)
+    world.start_all("hub")
+    world.until(lambda: len(app.traces("pulls")) == 2)
+    app.release("center")
+    stored_run(world, number)
+    assert app.traces("steps") == [1, 2]
+
+
+@pytest.mark.long
+def test_only_the_jobs_that_crash_their_worker_fail_and_each_process_draws_new_numbers(world, tmp_path):
+    app = Application(tmp_path / "app", {"center": "Estimator", "worker1": "Sampler"}, experiment=RESULT)
+    run = stored_run(world, world.submit(app.file))
+    assert run["result"] == {"outcomes": [0, 1, "lost", "lost", 4, 5]}
+    starts, built_with, of_python, of_numpy = zip(*app.traces("draws"), strict=True)
+    assert starts == (0, 0, 0, 1, 2, 3, 4, 5, 6, 6)
+    assert [len(set(each)) for each in (built_with, of_python, of_numpy)] == [1, 10, 10]

@@ -327,3 +327,12 @@ class Searcher(rml.Role, rml.Runnable):
 
     def run(self):
         write_with_time(self.workers.submit("wait", {"seconds": 100}).exception())
+
+
+class StartTeller(rml.Role, rml.Runnable):
+    needs_no_checkpoint = True
+
+    def run(self):
+        with Path("diary").open("a", encoding="utf-8") as file:
+            print(self.ctx.start_number, file=file)
+        time.sleep(5)

@@ -41,6 +41,12 @@ def diary():
     return Path("diary").read_text(encoding="utf-8").splitlines()
 
 
+def test_each_restart_has_the_next_start_number():
+    profile = {"name": "device", "roles": {"device": f"{ROLES}.StartTeller"}}
+    run(experiment(profile, devices={"device": {"running": [[0, 1], [2, 3], [4, None]]}}))
+    assert diary() == ["0", "1", "2"]
+
+
 # stored tasks
 
 

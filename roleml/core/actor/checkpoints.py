@@ -147,6 +147,10 @@ class Checkpoints:
             raise self._unwritable(e) from e
         sync_folder(self.path.parent)
 
+    def discard_generators(self) -> None:
+        """Let `restore` leave the random number generators of this process as they are."""
+        self._random = {}
+
     def close(self) -> None:
         """Make no more checkpoints. Handlers that still run were abandoned, and may fail because of it."""
         with self._lock:

@@ -105,6 +105,8 @@ class BaseActorBuilder[ActorType: BaseActor](ABC):
         for key, field in self.spec.fields.items():
             if key not in CONVERTED_KEYS and not hasattr(self, key):  # the class may have its own default
                 setattr(self, key, field.initial())
+        #: see `Context.start_number`
+        self.start_number = 0
         #: the parts that are already built: ctx, broker, collective, actor
         self.artifacts = SimpleNamespace()
         self._marks: Marks | None = None
@@ -341,7 +343,7 @@ class BaseActorBuilder[ActorType: BaseActor](ABC):
                 initial_relationship_links=self.relationship_links,
                 initial_contacts=[ActorProfile(name, address) for name, address in self.contacts.items()],
                 initial_handwaves=self.handwaves,
-            )
+            )._replace(start_number=self.start_number)
 
     def _configure_logging(self, ctx: Context) -> None:
         file = fixed_folder = None

@@ -50,6 +50,10 @@ class RunActor(Actor):
             else:
                 element.on_construction = partial(_leave_mark, mark)
 
+    def discard_saved_generators(self) -> None:
+        """Leave the global random generators as they are when the roles continue from the checkpoint."""
+        self._parts.checkpoints.discard_generators()
+
     def _record_end(self, role: str, error: BaseException | None) -> None:
         if error is not None:
             self._failed_runs.append(str(failed_run(self.profile.name, role, error)))

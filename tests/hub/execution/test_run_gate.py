@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
+import errno
+import threading
+from contextlib import nullcontext
+
+import pytest
+
 import roleml.essentials as rml
+from roleml.core.actor.checkpoints import CheckpointError
+from roleml.core.run_methods import RunEndedError
+from roleml.hub.execution.error_causes import comes_from_full_disk
 from roleml.hub.execution.run_actor import RunActor
 from roleml.hub.execution.run_book import RunBook
 from roleml.hub.execution.run_gate import RunGate
@@ -32,3 +41,80 @@ def test_a_role_that_is_removed_at_the_gate_neither_waits_for_the_book_nor_is_aw
     finally:
         gate.close()
         actor.leave(DEADLINE_S)
+
+
+class Caller(rml.Role, rml.Runnable):
+    """Fails once it is released, with an error of the given kind."""
+
+    def __init__(self, kind):
+        super().__init__()
+        self.kind = kind
+        self.has_begun, self.may_fail = threading.Event(), threading.Event()
+
+    def run(self):
+        self.has_begun.set()
+        self.may_fail.wait(DEADLINE_S)
+        if self.kind == "own":
+            raise ValueError("a mistake")
+        try:
+            raise rml.HandlerError("the centre was lost")
+        except rml.HandlerError as error:
+            if self.kind == "wrapped":
+                raise RuntimeError("no weights") from error
+            raise
+
+
+class RestartableBook:
+    """A book whose server is replaced by `restart`."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.restart()
+
+    def restart(self):
+        self.book = RunBook(self.folder, ["worker1"], ().__contains__)
+        self.book.open(lambda _: None)
+
+    def __getattr__(self, name):
+        return getattr(self.book, name)
+
+
+@pytest.mark.parametrize(
+    ("kind", "restarts", "begins_again"),
+    [("call", True, True), ("wrapped", True, True), ("own", True, False), ("call", False, False)],
+)
+def test_only_a_failed_call_across_a_servers_restart_lets_a_run_method_begin_again(
+    tmp_path, kind, restarts, begins_again
+):
+    role = Caller(kind)
+    actor = Actors().make("worker1", {"caller": role}, cls=RunActor)
+    book = RestartableBook(tmp_path)
+    gate = RunGate(actor, ["caller"], tmp_path, book, lambda _: None)
+    gate.after_lost_server = lambda _: gate.close()  # in place of the end of the process
+    has_ended = threading.Event()
+    actor.when_returned(lambda *_: has_ended.set())
+    try:
+        actor.start()
+        gate.open()
+        assert role.has_begun.wait(DEADLINE_S)
+        if restarts:
+            book.restart()
+        role.may_fail.set()
+        assert has_ended.wait(DEADLINE_S)
+        assert (tmp_path / "worker1.caller.ended").exists() != begins_again
+        with nullcontext() if begins_again else pytest.raises(RunEndedError):
+            book.require_no_failure()
+    finally:
+        gate.close()
+        actor.leave(DEADLINE_S)
+
+
+@pytest.mark.parametrize(("number", "is_full"), [(errno.ENOSPC, True), (errno.EACCES, False)])
+def test_only_a_checkpoint_without_room_is_blamed_on_the_disk(number, is_full):
+    refusal = OSError(number, "refused")
+    unsaved = CheckpointError("the checkpoint cannot be written")
+    unsaved.__cause__ = refusal
+    assert (
+        comes_from_full_disk(unsaved) == comes_from_full_disk(ExceptionGroup("steps", [unsaved])) == is_full
+    )
+    assert not comes_from_full_disk(refusal)  # the role's own file may be on another disk
