@@ -50,8 +50,15 @@ class GossipAggregator(rml.Role):
 
     @rml.Service(expand=True)
     def propagate_gossip(self, _: rml.RoleInstanceID, data: Any) -> None:
+        """Send a model to a random neighbour, or to another one if that fails."""
         peers = sorted(self.ctx.members("peer"))
-        self.call(random.choice(peers), "accept-gossip", payloads={"data": data})
+        for peer in random.sample(peers, len(peers)):
+            try:
+                self.call(peer, "accept-gossip", payloads={"data": data})
+            except rml.HandlerError as error:
+                self.logger.info("%s has not taken the model: %s", peer, error)
+            else:
+                return
 
 
 class GLCoordinator(rml.Role):
@@ -65,13 +72,24 @@ class GLCoordinator(rml.Role):
         self.lock = threading.Lock()
         self.round, self.num_rounds = 0, 0
         self.ended = False
+        self.final_result: Any = None
 
     @rml.Task(expand=True)
     def start(self, _: rml.RoleInstanceID, num_rounds: int) -> None:
         with self.lock:
             self.num_rounds = num_rounds
-            self.train_and_test()
+            if self.final_result is None:
+                self.train_and_test()
+            else:  # the conductor asks again after an outage
+                self.gl_completed.emit(args={"result": self.final_result})
             self.propagate()
+
+    @rml.MemberHandler("peer", "lost")
+    def on_lost_neighbour(self, *_: Any) -> None:
+        """Pass a model on, since the neighbour may have had the last one that was travelling."""
+        with self.lock:
+            if self.num_rounds and not self.ended:
+                self.propagate()
 
     @rml.EventHandler("aggregator", "gossip-accepted", expand=True)
     def on_gossip(self, _: rml.RoleInstanceID, source_name: str) -> None:
@@ -88,6 +106,7 @@ class GLCoordinator(rml.Role):
                 self.logger.info("round %d test result is: %s", self.round, result)
                 if self.round == self.num_rounds:
                     self.logger.info("GL is done!!!!")
+                    self.final_result = result
                     self.gl_completed.emit(args={"result": result})
             self.propagate()  # even if this peer has finished, since others wait for models
 
@@ -110,4 +129,4 @@ class GossipConductor(PeersConductor):
         super().__init__("GL", done_event="gl-completed")
 
     def finish(self) -> None:
-        self.call_group(self.starting(), "finish")
+        self.call_group(self.starting(), "finish", on_error=rml.ErrorHandlingStrategy.IGNORE)

@@ -350,6 +350,18 @@ def test_no_update_is_lost_while_an_edge_moves() -> None:
     assert result["served_before_the_move"] >= 3
 
 
+@pytest.mark.parametrize("returns", [False, True])
+def test_gossip_goes_on_without_a_lost_peer_and_starts_it_again_at_its_return(returns: bool) -> None:
+    running = [[0, 2.5], [4, None]] if returns else [[0, 2.5]]
+    slow = {"seconds": {"train": 1}}
+    devices = {"peer3": {**slow, "running": running}, "peer([^3]|10)": slow}
+    experiment = Experiment.load(EXAMPLES_FOLDER / "gossip/config.yaml").quieter()
+    outcome = run(experiment.changed(commands=["start --num_rounds 4"], devices=devices, clock="virtual"))
+    assert outcome.result["spread_after"] < outcome.result["spread_before"] / 2
+    lacks_peer = "the result lacks the peers that were lost: peer3/coordinator" in outcome.warnings
+    assert lacks_peer != returns
+
+
 def test_the_models_that_a_conductor_measures_are_not_in_the_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     gossip = next(each for each in EXAMPLES if each.path.parent.name == "gossip")
     measure = PeersConductor._spread

@@ -16,13 +16,14 @@ from examples.tools import grpo_plot, rl_plot
 from examples.tools.table import EXAMPLES_FOLDER
 from roleml.hub.at_user.client import connect
 from roleml.library.recorder.entries import RECORD, RecordReader
+from roleml.shared.yaml_files import load_yaml
 from tests.actors import wait_until
 from tests.broker.fixtures import vhost_on
 from tests.cli.test_broker_up import port_for_both
 from tests.examples.test_grpo import write_example
 from tests.examples.tiny_llama import save_tiny_llama
-from tests.hub.live_world import stored_run
-from tests.hub.world import world_on
+from tests.hub.live_world import logs_of, stored_run
+from tests.hub.world import world_on, write
 from tests.manual import DOCS, code_blocks, command_lines, write_named_blocks
 from tests.programs import ROOT, Program, run_program
 
@@ -136,3 +137,30 @@ def test_grpo_learns_with_its_workers_on_sites_and_sends_them_only_changes(broke
         whole, *changes = grpo_plot.bytes_of_versions(world.result(number) / "record.csv")
     assert result["chance_after"] > result["chance_before"]
     assert statistics.median(changes) < whole / 4
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("returns", [True, False])
+def test_gossip_goes_on_when_a_site_is_killed(broker_node, tmp_path, returns):
+    sites = ["pi1", "pi2", "pi3"]
+    shutil.copy(EXAMPLES_FOLDER / "gossip/gossip.py", tmp_path)
+    config = load_yaml(EXAMPLES_FOLDER / "gossip/config.yaml")
+    config["profiles"] = [{"name": "peer", "count": len(sites)}]
+    config["relationship_rules"] = {
+        "peer1": {"peer": "peer[23]/aggregator"},
+        "peer2": {"peer": "peer[13]/aggregator"},
+        "peer3": {"peer": "peer[12]/aggregator"},
+        "conductor": config["relationship_rules"]["conductor"],
+    }
+    config["experiment"]["commands"] = ["start --num_rounds 300"]
+    with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, tmp_path, sites) as world:
+        world.start_all("hub", *sites)
+        number = world.submit(write(tmp_path / "config.yaml", config))
+        world.until(lambda: any("round 2 test" in log.read_text() for log in tmp_path.rglob("logs.jsonl")))
+        if returns:
+            world.kill("pi2", *world.processes("pi2", number))
+        else:
+            world.end("pi2")
+        result = stored_run(world, number)["result"]
+        assert returns or "the result lacks the peers that were lost: peer2" in logs_of(world, number)
+    assert result["accuracy"] > 0.85

@@ -8,12 +8,12 @@ from roleml.shared.system_errors import is_disk_full
 
 
 def comes_from_failed_call(error: BaseException) -> bool:
-    """Return True if an error is that of a call to another role, or follows from one."""
+    """Return True if a call to another role has raised an error, or one of its causes."""
     return any(isinstance(each, RoleInteractionError) for each in _with_causes(error))
 
 
 def comes_from_full_disk(error: BaseException) -> bool:
-    """Return True if an error is that of a checkpoint that did not fit on its disk, or follows from one."""
+    """Return True if an error, or one of its causes, says that a checkpoint did not fit on its disk."""
     causes = [each.__cause__ for each in _with_causes(error) if isinstance(each, CheckpointError)]
     return any(cause is not None and is_disk_full(cause) for cause in causes)
 
