@@ -33,8 +33,7 @@ class Worker(rml.Role, rml.Runnable):
 
     def run(self) -> None:
         env = gymnasium.make("CartPole-v1")
-        seeds = [self.ctx.seed, *self.profile.name.encode(), self.ctx.start_number]
-        env.np_random = np.random.default_rng(seeds)  # a restarted worker plays new episodes
+        env.np_random = np.random.default_rng([self.ctx.seed, *str(self.id).encode(), self.ctx.start_number])
         while self.has_policy.wait():
             version, theta, is_final = self.policy
             if is_final:
