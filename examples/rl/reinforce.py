@@ -33,7 +33,7 @@ class Worker(rml.Role, rml.Runnable):
 
     def run(self) -> None:
         env = gymnasium.make("CartPole-v1")
-        env.np_random = np.random.default_rng([self.ctx.seed, *self.profile.name.encode()])
+        env.np_random = np.random.default_rng([self.ctx.seed, *str(self.id).encode(), self.ctx.start_number])
         while self.has_policy.wait():
             version, theta, is_final = self.policy
             if is_final:

@@ -41,11 +41,10 @@ def diary():
     return Path("diary").read_text(encoding="utf-8").splitlines()
 
 
-def test_a_restart_whose_checkpoint_is_refused_fails_the_run():
-    profile = {"name": "center", "roles": {"learner": f"{ROLES}.StatelessLearner"}}
-    crashing = config(profile | {"checkpoint": "saved"}, devices={"center": DOWN_FOR_A_WHILE})
-    with pytest.raises(RunEndedError, match="role 'learner' cannot resume"):
-        run(Experiment(Path("app.yaml").absolute(), crashing).quieter())
+def test_each_restart_has_the_next_start_number():
+    profile = {"name": "device", "roles": {"device": f"{ROLES}.StartTeller"}}
+    run(experiment(profile, devices={"device": {"running": [[0, 1], [2, 3], [4, None]]}}))
+    assert diary() == ["0", "1", "2"]
 
 
 # stored tasks
@@ -271,3 +270,10 @@ def test_a_deadlock_names_the_failure_before_it():
         DeadlockError, match=r"earlier, run\(\) of w/w failed: ValueError: no such environment"
     ):
         run(experiment(script("w", "fails"), script("learner", "hangs")), strict=False)
+
+
+def test_a_restart_whose_checkpoint_is_refused_fails_the_run():
+    profile = {"name": "center", "roles": {"learner": f"{ROLES}.StatelessLearner"}}
+    crashing = config(profile | {"checkpoint": "saved"}, devices={"center": DOWN_FOR_A_WHILE})
+    with pytest.raises(RunEndedError, match="role 'learner' cannot resume"):
+        run(Experiment(Path("app.yaml").absolute(), crashing).quieter())
