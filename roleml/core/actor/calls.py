@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from roleml.core.actor.error_translation import at_caller
-from roleml.core.actor.failures import Failures
+from roleml.core.actor.failures import Failures, is_passed_on
 from roleml.core.actor.incoming_calls import PARAMETERS, not_a_message_error
 from roleml.core.actor.starting import WAIT_KEY, Starting, is_member
 from roleml.core.context import Context, RoleInstanceID, as_instance
@@ -102,6 +102,9 @@ class Invocation(TaskInvocation):
             try:
                 func(self)
             except BaseException as error:
+                if is_passed_on(error):
+                    logger.info("a callback for %s failed: %s", self._pending, error)
+                    return
                 self._failures.add(
                     f"a callback of {'/'.join(self._pending.source)}", str(self._pending), error
                 )

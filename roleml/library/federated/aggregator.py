@@ -344,7 +344,9 @@ class CollectiveAggregator(Role):
         if self.updates:
             merger = UnpackingMerger(merger, self.updates, update, self)
             steps = {"updates": self.updates.request(self.__entries_of(sources).untrained(update))}
-        collector: TaskResultCollector[Any] = TaskResultCollector(sources, merger=merger)
+        collector: TaskResultCollector[Any] = TaskResultCollector(
+            sources, merger=merger, on_error=ErrorHandlingStrategy.IGNORE
+        )
         failures: list[Exception] = []
 
         def collect(source: RoleInstanceID, task: TaskInvocation) -> None:

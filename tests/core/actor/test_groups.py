@@ -552,7 +552,7 @@ def test_a_collector_distinguishes_sources(team: Team) -> None:
 
 def test_a_collector_ignores_failures_or_raises_them(team: Team) -> None:
     team.members[1].failures_left = 9
-    forgiving, strict = collector(team), collector(team, on_error=RAISE_FIRST)
+    forgiving, strict = collector(team, on_error=IGNORE), collector(team)
     for each in (forgiving, strict):
         team.probe.call_task_group(team.ids, "plus-later", {"m": 10}, on_result=each.push)
     assert forgiving.result(DEADLINE_S) == 22
@@ -561,9 +561,21 @@ def test_a_collector_ignores_failures_or_raises_them(team: Team) -> None:
     assert isinstance(caught.value.__cause__, HandlerError)
 
 
+def test_the_failure_that_a_collector_raises_is_not_an_unnoticed_one(team: Team) -> None:
+    team.members[1].failures_left = 9
+    collected = collector(team)
+    task = team.probe.call_task(team.ids[1], "plus-later")
+    assert task.exception(DEADLINE_S) is not None
+    task.add_done_callback(lambda done: collected.push(team.ids[1], done))  # it runs in this thread
+    with pytest.raises(MergingFailedError):
+        collected.result(DEADLINE_S)
+    actor: Any = team.probe.base
+    assert actor._parts.calls.failures.recorded() == []
+
+
 def test_a_collector_does_not_wait_for_a_lost_member(actors: Actors) -> None:
     team = Team(actors)
-    collected = collector(team)
+    collected = collector(team, on_error=IGNORE)
     team.probe.call_task_group(team.ids, "wait-later", on_result=collected.push)
     for member in team.members:
         member.gate.entered()

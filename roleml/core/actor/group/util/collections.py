@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from roleml.core.actor.failures import mark_as_passed_on
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import ErrorHandlingStrategy, TaskInvocation
 from roleml.shared.collections.merger import KeyValueMerger, ValueMerger, as_kv_merger
@@ -51,6 +52,10 @@ class MergingFailedError(RoleMLError, RuntimeError):
     """A value could not be merged. The cause is the error."""
 
     code = "RML-R014"
+
+
+def _merging_failed(error: Exception) -> MergingFailedError:
+    return MergingFailedError(f"a value could not be merged: {type(error).__name__}: {error}")
 
 
 def _identity(key: Any, value: Any) -> tuple[Any, Any]:
@@ -159,9 +164,7 @@ class AsynchronousKeyValueMerger[Key, Value, MergedValue](KeyValueMerger[Key, Va
                 error = self._error if self._failed else None
                 missing = list(self._missing)
             if error is not None:
-                raise MergingFailedError(
-                    f"a value could not be merged: {type(error).__name__}: {error}"
-                ) from error
+                raise _merging_failed(error) from error
             if not missing:
                 break
             if timeout is not None and deadline.exhausted:
@@ -208,12 +211,12 @@ class AsynchronousKeyValueMerger[Key, Value, MergedValue](KeyValueMerger[Key, Va
 class TaskResultFilter:
     """A data filter that replaces finished tasks by their results.
 
-    `on_error` selects how a failed task is handled. IGNORE leaves it out, with a warning, and counts it as
-    arrived. RAISE_FIRST raises its error. KEEP puts the error in place of the result. RETRY raises a
+    `on_error` selects how a failed task is handled. RAISE_FIRST raises its error. IGNORE leaves it out, with
+    a warning, and counts it as arrived. KEEP puts the error in place of the result. RETRY raises a
     `RuntimeError`, because only the call itself can retry.
     """
 
-    def __init__(self, on_error: ErrorHandlingStrategy = ErrorHandlingStrategy.IGNORE) -> None:
+    def __init__(self, on_error: ErrorHandlingStrategy = ErrorHandlingStrategy.RAISE_FIRST) -> None:
         self.on_error = ErrorHandlingStrategy(on_error)
 
     def __call__(self, source: RoleInstanceID, task: TaskInvocation) -> tuple[Any, Any]:
@@ -246,7 +249,9 @@ class TaskResultCollector[MergedValue](
 ):
     """A merger for the results of tasks. Pass its `push` as `on_result` to `Role.call_task_group`.
 
-    It may receive results before that call returns. `on_error` works as in `TaskResultFilter`.
+    It may receive results before that call returns. If a task fails, `result` raises a `MergingFailedError`,
+    whose cause is the task's error. To merge the other results instead, pass IGNORE as `on_error`. With KEEP,
+    the error takes the place of the result.
     """
 
     def __init__(
@@ -254,7 +259,7 @@ class TaskResultCollector[MergedValue](
         targets: Iterable[RoleInstanceID] | None,
         *,
         merger: KeyValueMerger[Any, Any, MergedValue] | ValueMerger[Any, MergedValue],
-        on_error: ErrorHandlingStrategy = ErrorHandlingStrategy.IGNORE,
+        on_error: ErrorHandlingStrategy = ErrorHandlingStrategy.RAISE_FIRST,
     ) -> None:
         if isinstance(targets, str):
             raise TypeError(
@@ -262,3 +267,24 @@ class TaskResultCollector[MergedValue](
                 f"use self.ctx.relationships.get_relationship_view({targets!r})"
             )
         super().__init__(targets, merger=merger, data_filter=TaskResultFilter(on_error))
+
+    def push(self, key: RoleInstanceID, value: TaskInvocation) -> None:
+        """Merge the result of a finished task. Any error that this raises also makes `result` fail."""
+        try:
+            super().push(key, value)
+        except Exception as error:
+            mark_as_passed_on(error)
+            raise
+
+    def result(self, timeout: float | None = None, ready_required: bool = True) -> MergedValue:
+        """Wait for the tasks of all targets, at most for `timeout` seconds, and merge their results.
+
+        With `ready_required=False`, a timeout is not an error: the results that have arrived are merged.
+
+        Raises:
+            MergerTimeoutError: some targets are still missing; the error names them.
+            MergingFailedError: a task has failed, or its result could not be merged; the cause is that error.
+        """
+        if (error := self._error) is not None:  # also without targets
+            raise _merging_failed(error) from error
+        return super().result(timeout, ready_required)

@@ -342,7 +342,9 @@ def push_five(collector: TaskResultCollector[Any]) -> None:
 
 
 def test_ignored_failures_count_as_arrived(caplog: pytest.LogCaptureFixture) -> None:
-    collector = TaskResultCollector(CLIENTS, merger=CumulativeAddingValueMerger())
+    collector = TaskResultCollector(
+        CLIENTS, merger=CumulativeAddingValueMerger(), on_error=ErrorHandlingStrategy.IGNORE
+    )
     push_five(collector)
     assert collector.result() == 1 + 2 + 4 + 5
     assert "client2/trainer" in caplog.text
@@ -351,10 +353,9 @@ def test_ignored_failures_count_as_arrived(caplog: pytest.LogCaptureFixture) -> 
         collector.push(CLIENTS[2], Finished(3))
 
 
-def test_the_first_failure_can_be_raised() -> None:
-    collector = TaskResultCollector(
-        CLIENTS, merger=CumulativeAddingValueMerger(), on_error=ErrorHandlingStrategy.RAISE_FIRST
-    )
+@pytest.mark.parametrize("targets", [CLIENTS, None])
+def test_the_first_failure_is_raised(targets: list[RoleInstanceID] | None) -> None:
+    collector = TaskResultCollector(targets, merger=CumulativeAddingValueMerger())
     with pytest.raises(HandlerError, match="broken"):
         push_five(collector)
     with pytest.raises(MergingFailedError) as failed:
