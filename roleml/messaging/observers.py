@@ -12,6 +12,8 @@ import secrets
 
 #: The role through which an observer calls and subscribes.
 OBSERVER_ROLE = "cli"
+#: The role through which a recording subscribes to metrics.
+RECORDER_ROLE = "recorder"
 
 _SESSION = re.compile(r"([^.]+)\.@[0-9a-f]{8}")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import queue
 import threading
 from decimal import Decimal
@@ -16,6 +17,7 @@ from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import HandlerDecorator, Service
 from roleml.core.role.exceptions import (
+    CallerError,
     ChannelNotFoundError,
     HandlerError,
     NoSuchEventError,
@@ -189,20 +191,38 @@ def test_what_is_no_message_is_not_emitted(probe: Probe, emitter: Emitter, conte
         emitter.news.emit(message={"n": 1})  # type: ignore[arg-type]
 
 
-def test_an_event_that_cannot_travel_is_logged_and_served_locally(
+def test_an_event_that_cannot_travel_is_an_error_and_leaves_no_gap(
     actors: Actors, caplog: pytest.LogCaptureFixture
 ) -> None:
-    emitter, near, far = Emitter(), Probe(), Probe()
+    emitter, near, far, observer = Emitter(), Probe(), Probe(), Probe()
     actors.start("E", {"emitter": emitter, "near": near})
     actors.start("P", {"far": far})
-    for probe in (near, far):
+    actors.start("alice", {"cli": observer})
+    for probe in (near, far, observer):
+        probe.subscribe(SOURCE, "news", probe.note)
+    with pytest.raises(CallerError, match=r"E/emitter cannot emit 'news': cannot send .*lock") as caught:
+        emitter.news.emit({"n": 1}, {"lock": threading.Lock()})
+    assert caught.value.outgoing  # a handler that emits must not blame its caller
+    emitter.news.emit({"n": 2})
+    assert [probe.next_args() for probe in (near, far, observer)] == [{"n": 2}] * 3
+    assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
+
+
+def test_an_observer_does_not_make_an_event_fail(actors: Actors, caplog: pytest.LogCaptureFixture) -> None:
+    emitter, near, observer, beside = Emitter(), Probe(), Probe(), Probe()
+    actors.start("E", {"emitter": emitter, "near": near})
+    actors.start("alice", {"cli": observer, "recorder": beside})
+    for probe in (near, observer):
         probe.subscribe(SOURCE, "news", probe.note)
     lock = threading.Lock()
     emitter.news.emit({"n": 1}, {"lock": lock})
     assert near.next() == (SOURCE, {"n": 1}, {"lock": lock})
-    assert "E/emitter.news was not sent to other actors" in caplog.text
+    assert "E/emitter.news was not sent to its observers" in caplog.text
     emitter.news.emit({"n": 2})
-    assert far.next_args() == {"n": 2}
+    assert observer.next_args() == {"n": 2}
+    beside.subscribe(SOURCE, "news", beside.note)
+    with pytest.raises(CallerError):
+        emitter.news.emit({"n": 3}, {"lock": lock})
 
 
 def test_locally_by_reference_and_across_actors_copies(actors: Actors) -> None:
@@ -659,7 +679,7 @@ def test_an_event_that_is_no_message_is_logged_and_later_ones_arrive(
     mailbox = actors.start("E", {"emitter": emitter})._mailbox
     actors.start("P", {"probe": probe})
     probe.subscribe(SOURCE, "news", probe.note, conditions={"n__ge": 0})
-    mailbox.publish(SOURCE, "news", 1, content, {})
+    mailbox.publish(SOURCE, "news", 1, content, mailbox.encode(content), {})
     emitter.news.emit({"n": Decimal("NaN")})
     emitter.news.emit({"n": 1})
     assert probe.next_args() == {"n": 1}
