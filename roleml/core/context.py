@@ -220,10 +220,21 @@ _LIKENESS = 0.8
 @lru_cache(maxsize=256)  # a role may ask for an absent relationship in each call
 def similar_relationship(name: str, known: tuple[str, ...]) -> str | None:
     """Return the relationship of which an unknown name seems to be a misspelling, or None."""
-    stem = name.rstrip(string.digits)
-    is_numbered = stem != name  # such as `group2`, which is no misspelling of `group1`
-    candidates = [each for each in known if not (is_numbered and each.rstrip(string.digits) == stem)]
+    candidates = [each for each in known if not _differ_on_purpose(name, each)]
     return nearest(name, candidates, likeness=_LIKENESS)
+
+
+def _differ_on_purpose(name: str, other: str) -> bool:
+    """Return True for names such as `group1` and `group2`, or `in_neighbour` and `out_neighbour`."""
+    stem = name.rstrip(string.digits)
+    if stem != name and other.rstrip(string.digits) == stem:
+        return True
+    words, other_words = (re.split("[-_]", each.lower()) for each in (name, other))
+    rest = "".join(word for word in words if word not in other_words)
+    other_rest = "".join(word for word in other_words if word not in words)
+    shorter, longer = sorted((rest, other_rest), key=len)
+    has_prefix = longer.endswith(shorter) and len(longer) > len(shorter) + 1  # `observer` and `server`
+    return has_prefix or (rest != other_rest and nearest(rest, [other_rest]) is None)
 
 
 class Relationships(ObservableTable[RelationshipListener]):
@@ -236,7 +247,7 @@ class Relationships(ObservableTable[RelationshipListener]):
     relationship, beginning with the name used in the call. `instances` are those passed to the call, whether
     or not they were members before.
 
-    An unknown relationship has no members. Asking for them logs one warning if a similar name exists.
+    An unknown relationship has no members. Asking for them raises LookupError if a similar name exists.
     """
 
     def __init__(
@@ -249,7 +260,6 @@ class Relationships(ObservableTable[RelationshipListener]):
         """Create the table. Links (alias to original) are made in order, after the relationships."""
         super().__init__()
         self._actor_name = actor_name
-        self._misspelt_names: tuple[str, ...] = ()
         #: the relationships that exist only since a link has created them, and may be misspelt
         self._only_linked: tuple[str, ...] = ()
         # The members of each relationship under its own name, in the order added (the dict serves as an
@@ -268,11 +278,17 @@ class Relationships(ObservableTable[RelationshipListener]):
         """Add members, and create the relationship if necessary. Raises `ValueError` without an instance."""
         added = self._required(name, "added", instances)
         with self:
-            own = self._resolve(name)
-            self._changeable_members(own).update(dict.fromkeys(added))
-            self._only_linked = tuple(each for each in self._only_linked if each != own)
+            self.declare_relationship(name)
+            self._changeable_members(self._resolve(name)).update(dict.fromkeys(added))
             self._views.clear()
             self._announce_all(self.names_of(name), "add", added)
+
+    def declare_relationship(self, name: str) -> None:
+        """Create a relationship without members, unless it exists. Its name then never counts as misspelt."""
+        with self:
+            own = self._resolve(name)
+            self._members.setdefault(own, {})
+            self._only_linked = tuple(each for each in self._only_linked if each != own)
 
     def remove_from_relationship(self, name: str, *instances: RoleInstanceIDTuple) -> None:
         """Remove members, and ignore instances that are not. Raises `ValueError` without an instance."""
@@ -297,11 +313,11 @@ class Relationships(ObservableTable[RelationshipListener]):
         """
         members = self.optional_members(name)
         if not members:
-            self._warn_if_misspelt(name)
+            self._reject_if_misspelt(name)
         return members
 
     def optional_members(self, name: str) -> OrderedFrozenSet[RoleInstanceID]:
-        """Work like `get_relationship_view`, but never warn of a similar name."""
+        """Work like `get_relationship_view`, but never reject a name."""
         with self._lock:
             own = self._resolve(name)
             members = self._members.get(own)
@@ -323,28 +339,25 @@ class Relationships(ObservableTable[RelationshipListener]):
             own = self._resolve(name)
             members = self._changeable_members(own).keys() if own in self._members else _NOBODY
         if not members:
-            self._warn_if_misspelt(name)
+            self._reject_if_misspelt(name)
         return members
 
-    def _warn_if_misspelt(self, name: object) -> None:
-        """Log a warning, once, if a name leads to no relationship, but one with a similar name exists."""
+    def _reject_if_misspelt(self, name: object) -> None:
+        """Raise LookupError if a name leads to no relationship, but one with a similar name exists."""
         with self._lock:
-            if not isinstance(name, str) or name in self._misspelt_names or self._is_declared(name):
+            if not isinstance(name, str) or self._is_declared(name):
                 return
             own_names = self.names_of(name)
             known = tuple(each for each in (*self._members, *self._links) if each not in own_names)
             pairs = ((each, similar_relationship(each, known)) for each in own_names)
             misspelt, similar = next((pair for pair in pairs if pair[1] is not None), (name, None))
-            if similar is None:
-                return
-            self._misspelt_names += tuple(own_names)
-        logger.warning(
-            "a role asks for the relationship %r, which %s does not have%s; did you mean %r?",
-            misspelt,
-            f"actor {self._actor_name}" if self._actor_name else "its actor",
-            "" if misspelt == name else f" (it is linked as {name!r})",
-            similar,
-        )
+        if similar is not None:
+            actor = f"actor {self._actor_name}" if self._actor_name else "this actor"
+            link = "" if misspelt == name else f" (it is linked as {name!r})"
+            raise LookupError(
+                f"{actor} has no relationship {misspelt!r}{link}; did you mean {similar!r}? If it is empty "
+                f"on purpose, write '{misspelt}: []' among the actor's relationships"
+            )
 
     def _is_declared(self, name: str) -> bool:
         """Return True if a name leads to a relationship that is more than the target of a link."""
@@ -366,7 +379,7 @@ class Relationships(ObservableTable[RelationshipListener]):
             if members:
                 return instance in members
         if name != "manager":  # the runtime asks every actor for this one
-            self._warn_if_misspelt(name)
+            self._reject_if_misspelt(name)
         return False
 
     def link_relationship(self, alias: str, original: str) -> None:
@@ -530,7 +543,11 @@ class Context(NamedTuple):
         )
 
     def members(self, relationship: str) -> OrderedFrozenSet[RoleInstanceID]:
-        """Return a snapshot of a relationship's members, in the order added; empty for an unknown one."""
+        """Return a snapshot of a relationship's members, in the order added; empty for an unknown one.
+
+        Raises:
+            LookupError: the name is unknown, but a similar one exists.
+        """
         return self.relationships.get_relationship_view(relationship)
 
     def apply_general_template(self, text: str) -> str:

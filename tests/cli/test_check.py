@@ -118,10 +118,10 @@ EXPECTED = [
     (4, "warning", "'servr' matches no actor; the nearest is server"),
     (6, "error", "'Sever'; did you mean 'Server'?"),
     (7, "error", "'traind', which client1/trainer (Trainer) does not have; did you mean 'trained'"),
-    (7, "warning", "'traner', and server has no such relationship; did you mean 'trainer'?"),
+    (7, "error", "'traner', and server has no such relationship; did you mean 'trainer'?"),
     (
         7,
-        "warning",
+        "error",
         "subscribes to 'trainr', which is neither a relationship with members nor a role of server",
     ),
     (7, "error", "the conditions of Confused.never can never be met: loss cannot be gt 0.5 and lt 0.1"),

@@ -4,7 +4,6 @@ import contextvars
 import os
 import pickle
 import random
-import re
 import sys
 import threading
 from collections.abc import Iterator
@@ -25,6 +24,7 @@ from roleml.core.context import (
     RoleInstanceID,
     check_name,
     parse_instances,
+    similar_relationship,
 )
 
 A, B, C = (RoleInstanceID(f"client{i}", "trainer") for i in (1, 2, 3))
@@ -524,29 +524,46 @@ def test_a_thread_sees_the_context_only_in_a_copy_of_the_variables(tmp_path: Pat
         lambda table, name: table.instance_belongs_to_relationship(("a", "b"), name),
     ],
 )
-def test_asking_for_a_misspelt_relationship_warns_once(ask, caplog: pytest.LogCaptureFixture) -> None:
+def test_asking_for_a_misspelt_relationship_is_an_error(ask) -> None:
     member = [("a", "b")]
     known = {"clients": member, "group1": member, "peer": [], "peers": member, "neighbour": member}
     table = Relationships(known, {"trainers": "clients"}, actor_name="server")
-    for name in ("client", "client", "trainer", "Neighbor", "group2", "peer", "parent", "clients"):
+    for name, meant in (("client", "clients"), ("trainer", "trainers"), ("Neighbor", "neighbour")):
+        text = f"actor server has no relationship '{name}'; did you mean '{meant}'.* write '{name}: \\[\\]'"
+        with pytest.raises(LookupError, match=text):
+            ask(table, name)
+    table.declare_relationship("client")
+    for name in ("group2", "peer", "parent", "clients", "client"):
         ask(table, name)
-    table.optional_members("cleints")
-    pattern = r"relationship '(\w+)', which actor server does not have; did you mean '(\w+)'"
-    assert re.findall(pattern, caplog.text) == [
-        ("client", "clients"),
-        ("trainer", "trainers"),
-        ("Neighbor", "neighbour"),
-    ]
-    caplog.clear()
+    assert not table.optional_members("cleints")
     links = {"client": "trainer", "parent": "root", "helpers": "helper", "peer": "late", "group": "other"}
     table = Relationships(
         {"trainers": member, "parents": member, "lates": [], "groups": [], "other": []}, links
     )
     table.add_to_relationship("late", *member)
     table.remove_from_relationship("late", *member)
-    for name in (*links, "client", "trainer"):
+    for name in ("helpers", "peer", "group"):
         ask(table, name)
-    assert [each.getMessage().partition("relationship ")[2] for each in caplog.records] == [
-        "'trainer', which its actor does not have (it is linked as 'client'); did you mean 'trainers'?",
-        "'parent', which its actor does not have; did you mean 'parents'?",
-    ]
+    with pytest.raises(LookupError, match=r"'trainer' \(it is linked as 'client'\); did you mean 'trainers'"):
+        ask(table, "client")
+    with pytest.raises(LookupError, match="this actor has no relationship 'parent'; did you mean 'parents'"):
+        ask(table, "parent")
+
+
+@pytest.mark.parametrize(
+    ("name", "known", "is_misspelt"),
+    [
+        ("edge_servers", "edge_server", True),
+        ("edge-server", "edge_server", True),
+        ("edgeserver", "edge_server", True),
+        ("egde_server", "edge_server", True),
+        ("cleint", "client", True),
+        ("lient", "client", True),
+        ("group_a", "group_b", False),
+        ("in_neighbour", "out_neighbour", False),
+        ("neighbour", "in_neighbour", False),
+        ("observer", "server", False),
+    ],
+)
+def test_names_that_differ_in_a_whole_word_are_not_misspelt(name: str, known: str, is_misspelt: bool) -> None:
+    assert similar_relationship(name, (known,)) == (known if is_misspelt else None)

@@ -10,6 +10,7 @@ import pytest
 
 from roleml.cli.main import main
 from roleml.runs.run import Run
+from roleml.shared.errors import RoleMLError
 from roleml.shared.yaml_files import save_yaml
 from roleml.simulation import Experiment, RunEndedError, run
 from tests.imports import ROOT
@@ -171,13 +172,9 @@ def test_the_console_names_the_actor_and_the_files_do_not(capsys):
     assert "WARNING | [roleml.roles.main] pinged" in file.read_text(encoding="utf-8")
 
 
-def test_a_misspelt_relationship_gets_one_warning(capsys):
-    outcome = run(write(actor("w", "Worker"), boss("ask_for_workers")))
-    text = (
-        "a role asks for the relationship 'workers', which actor boss does not have; did you mean 'worker'?"
-    )
-    assert outcome.warnings == [text]
-    assert capsys.readouterr().out.count(text) == 1
+def test_a_misspelt_relationship_fails_the_run():
+    with pytest.raises(RoleMLError, match="actor boss has no relationship 'workers'; did you mean 'worker'"):
+        run(write(actor("w", "Worker"), boss("ask_for_workers")))
 
 
 @pytest.mark.parametrize("search", ["note_start_order", "Check.note_misspelt_relationships"])

@@ -61,9 +61,12 @@ class Deployed:
         return bool(self.roles or self._changes)
 
     def add_members(self, caller: RoleInstanceID, name: str, members: Iterable[RoleInstanceID]) -> None:
-        """Add members to a relationship, and remember those that are new."""
+        """Add members to a relationship, and remember those that are new. Without any, only declare it."""
         members = list(members)
         self.managers.add(caller)
+        if not members:
+            self._relationships.declare_relationship(name)
+            return
         with self._relationships:
             known = self._relationships.optional_members(name)
             self._relationships.add_to_relationship(name, *members)
@@ -75,7 +78,7 @@ class Deployed:
         """Remove members from a relationship, and forget the additions that this has undone."""
         with self._relationships:
             self._relationships.remove_from_relationship(name, *members)
-            remaining = self._relationships.get_relationship_view(name)
+            remaining = self._relationships.optional_members(name)
 
             def is_undone(undo: partial[None]) -> bool:
                 relationship, *added = undo.args

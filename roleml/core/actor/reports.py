@@ -109,7 +109,7 @@ class Reports:
             "running": {name: self.stats.running(name) for name in list(self.roles)},
             **{key: value for key, value in unless_empty.items() if value},
             "relationships": {
-                name: sorted(map(str, self.ctx.relationships.get_relationship_view(name)))
+                name: sorted(map(str, self.ctx.relationships.optional_members(name)))
                 for name in self.ctx.relationships.all_relationships()
             },
             "subscriptions": [_describe_subscription(each) for each in self.events.subscriptions()],

@@ -29,10 +29,10 @@ from roleml.core.builders.keys import (
     snapshot,
 )
 from roleml.core.builders.resolve import MISSING, resolve
-from roleml.core.builders.role_options import check_option_types
+from roleml.core.builders.role_options import check_option_types, reject_quoted_arguments
 from roleml.core.role.base import Role
 from roleml.core.role.elements import ConstructStrategy, Element, ElementImplementation
-from roleml.core.role.mistakes import reject_deferred_methods
+from roleml.core.role.mistakes import reject_unusable_methods
 from roleml.core.role.naming import to_standardized_name
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.types import is_instance, is_subclass, type_name
@@ -167,7 +167,7 @@ class RoleBuilder:
             problems.add(self._class_path, text, WrongTypeError, at_value=True)
             return
         try:
-            reject_deferred_methods(cls)
+            reject_unusable_methods(cls)
         except TypeError as error:
             problems.add(self._class_path, str(error), WrongTypeError, at_value=True)
         self._check_options(cls, problems, templates)
@@ -375,6 +375,7 @@ def _check_construction(
     eager = complete.construct_strategy is ConstructStrategy.ONCE_EAGER and not exists
     if not given and not eager:
         return  # the role may pass its own arguments when it calls the element
+    reject_quoted_arguments(constructor, given or {}, (*path, "constructor_args"), problems)
     check_arguments(
         constructor,
         complete.constructor_args,

@@ -1,8 +1,9 @@
 """Mistakes in a role class that would otherwise be silent.
 
-A name that can never work is an error when its class is defined. A method whose body would never run is an
-error when the role is added to an actor, and in `roleml check`. Anything else may be part of a program that
-works. It is a warning when the role is added, and a note of `roleml check`.
+A name that can never work is an error when its class is defined. A method whose body would never run, or a
+decorator without an effect, is an error when the role is added to an actor, and in `roleml check`. Anything
+else may be part of a program that works. It is a warning when the role is added, and a note of
+`roleml check`.
 """
 
 from __future__ import annotations
@@ -85,8 +86,8 @@ def _own_uses(cls: type, taken: tuple[str, ...]) -> tuple[str, ...]:
     return () if names == taken else names
 
 
-def reject_deferred_methods(cls: type) -> None:
-    """Raise TypeError if an actor would call a method of a role class whose body would never run.
+def reject_unusable_methods(cls: type) -> None:
+    """Raise TypeError if the body of a role's method would never run, or one of its decorators not count.
 
     Such a class may still be a base, whose subclass calls ``asyncio.run(super().run())``.
     """
@@ -94,8 +95,21 @@ def reject_deferred_methods(cls: type) -> None:
     for name, methods in table.methods.items():
         reject = reject_async if _is_channel(table, name) else reject_deferred
         reject(_without_expansion(as_written(methods[-1])))
+        if ignored := _ignored_marks(cls, methods[0]):
+            owner = table.of(name).owner or cls
+            raise TypeError(
+                f"{owner.__qualname__}.{name} has several decorators, but only the top one counts, so "
+                f"{' and '.join(map(_describe_mark, ignored))} would be ignored; write one method for each "
+                "decorator"
+            )
     if Runnable in cls.__mro__:
         reject_deferred(getattr(cls, "run", None))
+
+
+def _ignored_marks(cls: type, method: Any) -> list[object]:
+    """Return the declarations that the top decorator of a method has replaced, and no other method has."""
+    replaced = getattr(method, REPLACED_MARKS, ())
+    return [mark for mark in replaced if mark != getattr(method, MARK) and not _is_declared(cls, mark)]
 
 
 def _without_expansion(method: Any) -> Any:
@@ -109,10 +123,10 @@ def check_instance(role: Any, name: str) -> None:
 
     Raises:
         RuntimeError: the role uses `_base` for something else.
-        TypeError: see `reject_deferred_methods`.
+        TypeError: see `reject_unusable_methods`.
     """
     cls = type(role)
-    reject_deferred_methods(cls)
+    reject_unusable_methods(cls)
     if role._base is not None:
         if "_name" in vars(role) and "_logger" in vars(role):
             return  # it has been added before
@@ -146,13 +160,6 @@ def _find_mistakes(cls: type) -> Iterator[str]:
                 f"attribute. A channel can keep its name, as in @rml.Service({attribute!r})"
             )
     for attribute, methods in table.methods.items():
-        owner = table.of(attribute).owner or cls
-        for mark in getattr(methods[0], REPLACED_MARKS, ()):
-            if mark != getattr(methods[0], MARK) and not _is_declared(cls, mark):
-                yield (
-                    f"{owner.__qualname__}.{attribute} has several decorators, but only the top one counts, "
-                    f"and that for {_describe_mark(mark)} is ignored; write one method for each decorator"
-                )
         if table.has_lost_expansion(attribute) and (names := misleading_parameters(methods[-1], methods[0])):
             yield (
                 f"{cls.__qualname__}.{attribute} is not expanded like its parent, so {names[0]!r} gets a "

@@ -294,22 +294,20 @@ class Check:
             if near is not None:  # otherwise, it may be filled later
                 subject = f"{role.cls.__qualname__}.{handler} follows the members of {name!r}"
                 text = f"{subject}, and {actor.name} has no such relationship; did you mean {near!r}?"
-                self.warn(role.path, text, Code.NOBODY_HEARD)
+                self._report_empty(actor, name, role, text, Code.NOBODY_HEARD)
         for handler, subscription in role.cls.event_handlers.items():
             subject = f"{role.cls.__qualname__}.{handler}"
             instances = [member.instance for member in actor.members(subscription.relationship)]
             if not instances and subscription.relationship in actor.roles:
                 instances = [RoleInstanceID(actor.name, subscription.relationship)]
-            if not instances and self.has_all_actors:
-                hint = did_you_mean(
-                    subscription.relationship, [*actor.relationships, *actor.links, *actor.roles]
+            name = subscription.relationship
+            if not instances and (self.has_all_actors or _is_misspelt(actor, name)):
+                hint = did_you_mean(name, [*relationships, *actor.roles])
+                text = (
+                    f"{subject} subscribes to {name!r}, which is neither a relationship with members nor a "
+                    f"role of {actor.name}{hint}"
                 )
-                self.warn(
-                    role.path,
-                    f"{subject} subscribes to {subscription.relationship!r}, which is neither a "
-                    f"relationship with members nor a role of {actor.name}{hint}",
-                    Code.NOBODY_HEARD,
-                )
+                self._report_empty(actor, name, role, text, Code.NOBODY_HEARD)
             for cls, instance in self._distinct_role_classes(instances):
                 if subscription.channel_name not in cls.events:
                     hint = did_you_mean(subscription.channel_name, cls.events)
@@ -325,6 +323,13 @@ class Check:
                 text = f"the conditions of {subject} can never be met: {reason}"
                 self.error(role.path, text, Code.CONDITIONS)
 
+    def _report_empty(self, actor: ActorView, name: str, role: RoleView, text: str, code: Code) -> None:
+        """Report a role's relationship without members: as an error if it keeps the role from starting."""
+        if _is_misspelt(actor, name):
+            self.error(role.path, f"{text} If it is empty on purpose, write '{name}: []'", code)
+        else:
+            self.warn(role.path, text, code)
+
     def _check_senders(self, actor: ActorView, role: RoleView) -> None:
         """Check that the members of a role's `WorkerPool` and `LatestValue` declarations fit."""
         assert role.cls is not None
@@ -335,7 +340,7 @@ class Check:
                 hint = did_you_mean(name, {*actor.relationships, *actor.links} - {name})
                 if hint or self.has_all_actors:  # otherwise, a manager may fill it
                     text = f"{subject} sends tasks to {name!r}, which has no members on {actor.name}{hint}"
-                    self.warn(role.path, text, Code.SENDER)
+                    self._report_empty(actor, name, role, text, Code.SENDER)
             if isinstance(declaration, LatestValue):
                 self._check_receivers(role, subject, declaration.channel_name, instances)
 
@@ -475,3 +480,9 @@ def items(value: Any) -> list[tuple[Any, Any]]:
     if not isinstance(value, Mapping):
         return []
     return list(value.items())
+
+
+def _is_misspelt(actor: ActorView, relationship: str) -> bool:
+    """Return True if an actor lacks a relationship, but has one with a similar name."""
+    known = (*actor.relationships, *actor.links)
+    return relationship not in known and similar_relationship(relationship, known) is not None

@@ -11,6 +11,7 @@ from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import WrongTypeError
 from roleml.core.builders.role import RoleBuilder
 from roleml.core.role.base import Role
+from roleml.core.role.elements import Element
 from roleml.library.conductor.base import Conductor
 from roleml.library.conductor.peers import PeersConductor
 from roleml.library.federated.aggregator import WeightedCollectiveAggregator
@@ -104,8 +105,8 @@ def test_one_item_instead_of_a_list_is_refused() -> None:
         (ServerInitiator, {"max_seconds": None}),
         (ClientConfigurator, {"hyperparams": []}),
         (Conductor, {"name": 2024}),
-        (Sloppy, {"count": "5", "sizes": [0.5], "side": "top"}),
-        (Coordinator, {"rounds": "5"}),
+        (Sloppy, {"count": "five", "sizes": [0.5], "side": "top"}),
+        (Coordinator, {"rounds": "five"}),
     ],
 )
 def test_other_types_that_may_work_are_only_warnings(cls: type[Role], options: dict[str, Any]) -> None:
@@ -138,8 +139,55 @@ def test_many_actors_get_the_value_unchanged_and_log_one_warning(caplog: pytest.
     class Own(Sloppy): ...
 
     for _ in range(3):
-        builder = RoleBuilder("role", {"class": Own, "options": {"count": "5"}})
+        builder = RoleBuilder("role", {"class": Own, "options": {"count": "five"}})
         builder.build()
-        assert builder.role.count == "5"
+        assert builder.role.count == "five"
     (message,) = caplog.messages
     assert message.startswith("role.options.count: the option 'count'")
+
+
+class Quoted(Role):
+    part = Element(object)
+
+    def __init__(
+        self,
+        skip: bool = False,
+        rate: float | None = None,
+        masks: list[bool] = (),
+        sizes: dict[str, int] | None = None,
+        bare=False,
+        word: bool | str = False,
+    ) -> None: ...
+
+
+def make_part(skip: bool = False, rate: float = 1.0) -> object:
+    return object()
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"skip": "false"},
+        {"skip": "No"},
+        {"skip": "0"},
+        {"rate": "1e-3"},
+        {"masks": [True, "false"]},
+        {"sizes": {"a": "2"}},
+        {"bare": "False"},
+    ],
+)
+def test_false_or_a_number_in_quotes_is_an_error_for_any_role(options: dict[str, Any]) -> None:
+    with pytest.raises(WrongTypeError, match=f"the option '{min(options)}' .* without quotes"):
+        warned(Quoted, **options)
+
+
+def test_a_string_is_accepted_where_one_may_be_meant() -> None:
+    assert warned(Quoted, word="false", bare="auto", sizes={"2": 2}) == []
+
+
+@pytest.mark.parametrize("constructor", [make_part, Quoted])
+@pytest.mark.parametrize("arguments", [{"skip": "false"}, {"rate": "0.5"}])
+def test_quotes_are_an_error_in_the_arguments_of_an_element(constructor: Any, arguments: Any) -> None:
+    impl = {"part": {"constructor": constructor, "constructor_args": arguments}}
+    with pytest.raises(WrongTypeError, match=f"constructor_args.{min(arguments)}: .* without quotes"):
+        RoleBuilder("role", {"class": Quoted, "impl": impl}).build()

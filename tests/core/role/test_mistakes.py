@@ -7,6 +7,7 @@ import dataclasses
 import functools
 import json
 import logging
+import re
 from contextlib import closing
 from types import FunctionType
 
@@ -18,7 +19,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, EventHandler, MemberHandler, Service, Task
 from roleml.core.role.declarations import REGISTRIES
 from roleml.core.role.elements import Element
-from roleml.core.role.mistakes import warnings_about
+from roleml.core.role.mistakes import reject_unusable_methods, warnings_about
 from roleml.messaging.codec import Codec
 from roleml.messaging.exceptions import EncodeError
 from roleml.shared.interfaces import Runnable
@@ -30,54 +31,68 @@ def warnings_in(caplog) -> list[str]:
     return [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
 
 
-class Monitor(Probe):
+class Hoarder(Probe):
     tasks = ("resize", "label")
 
+
+class Monitor(Probe):
     @EventHandler("source", "news", expand=True)
-    @EventHandler("source", "other-news", expand=True)
     def on_outcome(self, source, job):
         self.note(source, {"job": job}, {})
 
 
-def test_a_method_with_two_decorators_keeps_its_event_and_gets_one_warning(actors: Actors, caplog) -> None:
-    source, monitor = Emitter(), Monitor()
-    actors.start("A", {"source": source, "monitor": monitor, "second": Monitor()})
-    source.other_news.emit({"job": "ignored"})
-    source.news.emit({"job": "handled"})
-    assert monitor.next_args() == {"job": "handled"}
-    assert [text for text in warnings_in(caplog) if "on_outcome" in text] == [
-        "Monitor.on_outcome has several decorators, but only the top one counts, and that for the event "
-        "'other-news' of 'source' is ignored; write one method for each decorator"
-    ]
+class Greedy(Probe):
+    @EventHandler("source", "news", expand=True)
+    @EventHandler("source", "other-news", expand=True)
+    def on_outcome(self, source, job): ...
 
 
-def test_roleml_check_gives_notes_and_passes_with_strict(tmp_path, capsys, caplog) -> None:
-    roles = {"monitor": f"{__name__}.Monitor", "source": "tests.actors.Emitter"}
+def test_a_method_with_two_decorators_is_rejected(actors: Actors) -> None:
+    with pytest.raises(TypeError) as caught:
+        actors.start("A", {"source": Emitter(), "monitor": Greedy()})
+    assert str(caught.value) == (
+        "Greedy.on_outcome has several decorators, but only the top one counts, so the event 'other-news' "
+        "of 'source' would be ignored; write one method for each decorator"
+    )
+
+
+@pytest.mark.parametrize(
+    ("cls", "code", "finding"),
+    [("Hoarder", 0, r"note: .*Hoarder\.tasks"), ("Greedy", 1, "several decorators")],
+)
+def test_roleml_check_fails_only_for_what_cannot_work(cls, code, finding, tmp_path, capsys, caplog) -> None:
+    roles = {"monitor": f"{__name__}.{cls}", "source": "tests.actors.Emitter"}
     file = tmp_path / "run.json"
     file.write_text(json.dumps({"profiles": [{"name": "lab", "roles": roles}]}), encoding="utf-8")
-    assert main(["check", "--strict", str(file)]) == 0
-    notes = [line for line in capsys.readouterr().out.splitlines() if "note:" in line]
-    assert [("Monitor.tasks" in line, "Monitor.on_outcome" in line) for line in notes] == [
-        (True, False),
-        (False, True),
-    ]
+    assert main(["check", "--strict", str(file)]) == code
+    assert re.search(finding, capsys.readouterr().out)
     assert not warnings_in(caplog)
 
 
 def test_each_kind_of_lower_decorator_is_named() -> None:
-    class Stacked(Monitor):
+    class Stacked(Role):
         @Service
         @Task
         @MemberHandler("peer")
         def ask(self, *given): ...
 
+    with pytest.raises(TypeError, match="the members of 'peer' and the task 'ask' would be ignored"):
+        reject_unusable_methods(Stacked)
+
+
+def test_a_subclass_may_repair_two_decorators_but_not_repeat_them() -> None:
+    class Repaired(Greedy):
+        @EventHandler("source", "news", expand=True)
+        def on_outcome(self, source, job): ...
+
+    class Repeated(Repaired):
         @EventHandler("source", "third")
         @EventHandler("source", "news", expand=True)  # the same as its parent's
         def on_outcome(self, source, job): ...
 
-    text = " ".join(warnings_about(Stacked))
-    assert all(lost in text for lost in ("the task 'ask'", "the members of 'peer'", "the event 'news'"))
-    assert "other-news" not in text
+    reject_unusable_methods(Repaired)
+    with pytest.raises(TypeError, match="the event 'news' of 'source' would be ignored"):
+        reject_unusable_methods(Repeated)
 
 
 @pytest.mark.parametrize(
@@ -115,6 +130,7 @@ def test_a_method_that_is_made_from_a_handler_has_lost_nothing() -> None:
         @functools.wraps(Parent.ask)
         def ask(self, caller): ...
 
+    reject_unusable_methods(Child)
     assert warnings_about(Child) == []
 
 

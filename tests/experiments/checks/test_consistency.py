@@ -161,7 +161,8 @@ def test_a_member_handler_is_doubted_only_if_its_relationship_is_nearly_known(na
     text = "Follower.changed follows the members of 'client', and a has no such relationship"
     assert (
         found(actor("a", {"x": Follower}, relationships={name: "b/x"}))
-        == [f"warning roles.x: {text}; did you mean 'clients'?"] * warns
+        == [f"error roles.x: {text}; did you mean 'clients'? If it is empty on purpose, write 'client: []'"]
+        * warns
     )
 
 
@@ -326,8 +327,8 @@ def test_the_members_of_a_pool_and_of_a_latest_value_are_checked_and_drawn(keys:
         f"error {calls} (WorkDesk), which is a service; declare it with @rml.Task(concurrency=1)"
     ]
     assert found(learning(OrderlyWorkshop, "workers", **keys)) == [
-        f"warning profiles.0.roles.x: Learner.{name} sends tasks to 'worker', which has no members on a; "
-        "did you mean 'workers'?"
+        f"error profiles.0.roles.x: Learner.{name} sends tasks to 'worker', which has no members on a; "
+        "did you mean 'workers'? If it is empty on purpose, write 'worker: []'"
         for name in ("workers", "policy")
     ]
     (edge,) = Topology.of(checked(learning(Workshop, **keys)).actors_with_roles).edges
