@@ -31,8 +31,12 @@ TAGS = {
     19: ("duration", "days, seconds, microseconds"),
     20: ("time zone", "the offset as a duration, and optionally a name"),
     32: ("dataclass", "the class, then name, value, name, value, …"),
-    33: ("named tuple", "the class, then the items"),
+    33: (
+        "named tuple without the names of its fields, as RoleML writes its own",
+        "the class, then the items",
+    ),
     34: ("enum", "the class, then the name of the member, or those of combined flags"),
+    35: ("named tuple of an application", "the class, a list of the names of its fields, then the items"),
     64: ("NumPy array", "dtype, shape, the index of a buffer. The dtype of a structured array is a list"),
     65: ("NumPy scalar", "dtype, binary data"),
     66: ("NumPy dtype", "dtype"),

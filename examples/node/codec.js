@@ -2,7 +2,7 @@
 import * as msgpack from "@msgpack/msgpack";
 
 const MAGIC = Buffer.from("RMLb\x01\x00"); // with the version of the frame
-const TAGS = { bytes: 2, tuple: 8, dataclass: 32, namedTuple: 33, array: 64, scalar: 65 };
+const TAGS = { bytes: 2, tuple: 8, dataclass: 32, namedTuple: 33, namedTupleWithFields: 35, array: 64, scalar: 65 };
 /** @type {Record<string, new (memory: ArrayBuffer) => any>} */
 const DTYPES = {
   "<f4": Float32Array,
@@ -97,6 +97,8 @@ function fromWire(form, buffers) {
       return Tuple.from(parts, convert);
     case TAGS.namedTuple:
       return new NamedTuple(parts[0], parts.slice(1).map(convert));
+    case TAGS.namedTupleWithFields:
+      return new NamedTuple(parts[0], parts.slice(2).map(convert));
     case TAGS.array:
       return new NDArray(typedArray(parts[0], buffers[parts[2]]), parts[1]);
     case TAGS.scalar:

@@ -22,7 +22,7 @@ MAX_INPUT_BYTES = 4096
 MAX_MEMORY_MB = 3000
 #: parts of inputs that atheris would take long to find
 WORDS = (
-    *(bytes((0xC7, 0, code)) for code in (*range(1, 21), 32, 33, 34, *range(64, 69), 80, 81, 82, 127)),
+    *(bytes((0xC7, 0, code)) for code in (*range(1, 21), 32, 33, 34, 35, *range(64, 69), 80, 81, 82, 127)),
     *(f"tests.fuzz.targets:{name}".encode() for name in ("Address", "Report", "Phase", "Right")),
     b"TRAIN", b"READ", b"loss", b"struct", b"array", b"<f8", b"|V0", b"<M8[s]", b"torch.bool",
     b"torch.quint8", b"sNaN", b"RMLb", b"kind", b"from", b"to", b"channel", b"transfer", b"index", b"total",

@@ -9,7 +9,7 @@ import random
 import subprocess
 import sys
 import types
-from collections import Counter, OrderedDict, defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
 from dataclasses import InitVar, dataclass, field, fields, is_dataclass
 from decimal import Decimal
 from typing import Any, NamedTuple
@@ -21,6 +21,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from roleml.core.context import Relationships, RoleInstanceID
+from roleml.core.role.types import Message
 from roleml.messaging.codec import Body, Codec, register_dataclass, register_named_tuple
 from roleml.messaging.exceptions import DecodeError, EncodeError
 from roleml.shared.extras import install_command
@@ -364,6 +365,21 @@ def test_a_dataclass_cannot_be_decoded_as_a_named_tuple() -> None:
         codec.decode(forged(32, f"{__name__}:Place", "actor", "a", "role", "b"))
 
 
+@pytest.mark.parametrize("fields", ["high low", "low top", "low high step"])
+def test_a_named_tuple_with_other_fields_at_the_receiver_is_a_decode_error(fields: str) -> None:
+    body = codec.encode(register_named_tuple(namedtuple("Span", "low high"))(1, 2))
+    assert codec.decode(body)._asdict() == {"low": 1, "high": 2}
+    register_named_tuple(namedtuple("Span", fields))
+    with pytest.raises(DecodeError, match=f"{fields.replace(' ', ', ')} here, but was sent with low, high"):
+        codec.decode(body)
+
+
+@pytest.mark.parametrize("parts", [[], [5, "a", "b"], [[1, 2], "a", "b"], [["actor", "role"], "a"]])
+def test_a_named_tuple_with_wrong_parts_is_a_decode_error(parts: list[Any]) -> None:
+    with pytest.raises(DecodeError):
+        codec.decode(forged(35, f"{__name__}:Place", *parts))
+
+
 def test_a_named_tuple_of_another_length_is_a_decode_error() -> None:
     with pytest.raises(DecodeError, match="has the fields actor, role; got 3 values"):
         codec.decode(forged(33, f"{__name__}:Place", "a", "b", "c"))
@@ -619,10 +635,7 @@ def test_a_time_in_the_hour_that_occurs_twice_keeps_its_fold(fold: int) -> None:
     assert (sent(moment).fold, sent(moment.time()).fold) == (fold, fold)
 
 
-@register_named_tuple
-class Usual(NamedTuple):
-    first: Any
-    second: Any
+Usual: Any = Message
 
 
 @pytest.mark.parametrize(
@@ -636,6 +649,6 @@ def test_the_usual_class_of_a_codec_has_the_same_bytes_as_without_it(value: Any)
 
 @pytest.mark.parametrize("parts", [[1], [1, 2, 3]])
 def test_the_usual_class_with_a_wrong_number_of_fields_is_refused(parts: list[int]) -> None:
-    header = msgpack.packb([msgpack.ExtType(33, b""), f"{Usual.__module__}:Usual", *parts])
-    with pytest.raises(DecodeError, match="has the fields first, second"):
+    header = msgpack.packb([msgpack.ExtType(33, b""), f"{Usual.__module__}:Message", *parts])
+    with pytest.raises(DecodeError, match="has the fields args, payloads"):
         Codec(usual=Usual).decode(Body(header))

@@ -26,7 +26,13 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from roleml.messaging.codec.classes import NAMED_TUPLE, register_dataclass, register_named_tuple, wire_name
+from roleml.messaging.codec.classes import (
+    NAMED_TUPLE,
+    register_dataclass,
+    register_named_tuple,
+    row_of_class,
+    wire_name,
+)
 from roleml.messaging.codec.errors import Refused, full_name
 from roleml.messaging.codec.frame import Body
 from roleml.messaging.codec.registry import Row, Unsupported, shown
@@ -64,13 +70,13 @@ class Codec:
     With `allow_pickle`, types without a row are sent by pickle (cloudpickle, if installed). This lets every
     peer run code in this process, so set it only if all of them are trusted.
 
-    `usual` is a registered named tuple that most bodies contain. The codec looks up its name once, and not
+    `usual` is a named tuple of RoleML that most bodies contain. The codec looks up its name once, and not
     for each body. This does not change the bytes.
     """
 
     def __init__(self, *, allow_pickle: bool = False, usual: type[tuple[Any, ...]] | None = None) -> None:
         self.allow_pickle = allow_pickle
-        self._usual = None if usual is None else _Usual.of(usual)
+        self._usual = _Usual.of(usual) if usual and row_of_class(usual) is NAMED_TUPLE else None
 
     def encode(self, value: Any) -> Body:
         """Encode a value. Arrays are not copied; see `Body.snapshot`.
