@@ -11,6 +11,7 @@
 
 from __future__ import annotations
 
-from roleml.shared import start_method
+from roleml.shared import pretrained_loading, start_method
 
 start_method.fork_by_default()
+pretrained_loading.serialise_loading()

@@ -8,6 +8,7 @@
 - `forks.py` resets the state that a forked child must not inherit.
 - `fork_server/` starts Python programs as forks of a process that has done their imports.
 - `start_method.py` makes "fork" the default of `multiprocessing`.
+- `pretrained_loading.py` lets threads build the models of transformers one at a time.
 - `error_output.py` finds the traceback in the output of a failed process.
 - `stop_limit.py` ends a command whose stop takes too long, and `orphan_guard.py` the children of a dead one.
 
