@@ -68,7 +68,12 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.record or _owner_flag(arguments) or is_device:
         return _of_record(argparse.Namespace(**{**vars(arguments), "folder": folder}))
     if arguments.json:
-        print(strict_json([{"folder": each.folder, **each.to_json()} for each in runs], indent=2))
+        from roleml.runs.json_values import with_non_finite_numbers
+
+        listed = [{"folder": each.folder, **each.to_json()} for each in runs]
+        for entry in listed:
+            entry["result"] = with_non_finite_numbers(entry["result"])
+        print(strict_json(listed, indent=2))
     else:
         print(table(runs) if runs else "there are no runs yet; 'roleml simulate CONFIG' records one")
         for file in devices:

@@ -15,16 +15,17 @@ from roleml.core.run_methods import RunEndedError
 from roleml.experiments.notebook import run_as_html
 from roleml.library.recorder.entries import TOTAL_BYTES, is_client_count
 from roleml.messaging.stats import Sent
-from roleml.runs.json_values import plain
 from roleml.runs.reading.contributions import count_contributions
 from roleml.runs.reading.reader import Reader
 from roleml.runs.reading.reader import Run as StoredRun
 from roleml.runs.result_lines import format_run_time
 from roleml.runs.run import Run
 from roleml.shared.intervals import ENDS
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, with_json_types
 from roleml.shared.units import size
 
+#: A larger array in a result, such as a model's weights, is stored as an abbreviated string.
+_MOST_STORED_ITEMS = 1000
 #: The number of warnings that a summary repeats.
 MOST_WARNINGS = 5
 #: The largest result that `run()` of a role may return, as JSON.
@@ -96,18 +97,7 @@ class Outcome:
 
     def to_json(self) -> str:
         """Return the outcome as one line of JSON, without the metrics, and with the run as its id."""
-        content = {each.name: getattr(self, each.name) for each in fields(self)}
-        content |= {"metrics": None, "run": None if self.run is None else self.run.id}
-        if self.real_seconds is None:
-            del content["real_seconds"]
-        if not self.workers_note:
-            del content["workers_note"]
-        if not self.failures:
-            del content["failures"]
-        try:
-            return json.dumps(content, default=str)
-        except TypeError:  # the result has keys that JSON does not allow
-            return json.dumps(plain(content))
+        return json.dumps(with_json_types(outcome_fields(self), most_array_items=_MOST_STORED_ITEMS))
 
     def summary(self) -> str:
         """Return a few lines for the console: duration, traffic, result, failures and the first warnings."""
@@ -156,6 +146,19 @@ class Outcome:
     def _repr_html_(self) -> str:
         """Return the summary and the main curves as HTML, for a notebook."""
         return run_as_html(self.summary(), None if self.run is None else self.run.folder)
+
+
+def outcome_fields(outcome: Outcome) -> dict[str, Any]:
+    """Return the fields that the JSON of an outcome has: no metrics, and the run as its id."""
+    content = {each.name: getattr(outcome, each.name) for each in fields(outcome)}
+    content |= {"metrics": None, "run": None if outcome.run is None else outcome.run.id}
+    if outcome.real_seconds is None:
+        del content["real_seconds"]
+    if not outcome.workers_note:
+        del content["workers_note"]
+    if not outcome.failures:
+        del content["failures"]
+    return content
 
 
 def run_result(role: RoleInstanceID, value: object) -> dict[str, Any]:

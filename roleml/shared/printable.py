@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import csv
 import json
+import math
 import os
 import re
+import sys
 import zlib
-from collections.abc import Iterable, Sequence
-from numbers import Number
-from typing import IO
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from decimal import Decimal
+from numbers import Number, Real
+from typing import IO, Any
 from unicodedata import category
 
 #: The most characters of a name for programs, of a name for people, and of a text such as an error.
@@ -17,9 +21,8 @@ LONGEST_NAME, LONGEST_TITLE, LONGEST_TEXT = 500, 100, 10_000
 #: Each string in a role's result fits.
 _LONGEST_JSON_STRING = 64 << 10
 _WIDEST_COLUMN = 200
-#: Python's words for numbers that JSON lacks, with their replacements. Within a string, they stay.
-_NON_FINITE = {"NaN": "null", "Infinity": "1e999"}
-_STRING_OR_NON_FINITE = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|NaN|Infinity')
+#: The list of a larger array might not fit into the memory.
+_MOST_ARRAY_ITEMS = 1 << 20
 #: The word "password" stays, since messages have it in their examples.
 _LOGIN = re.compile(r"(://[^\s:/]*):(?!password@)\S*@", re.IGNORECASE)
 _NUMBER = re.compile(r"-(\d+\.?\d*|\.\d+)(e[+-]?\d+)?")
@@ -81,29 +84,71 @@ def column_width(cells: Iterable[str]) -> int:
 
 
 def strict_json(value: object, *, indent: int | None = None, whole: bool = False) -> str:
-    """Return valid JSON. NaN becomes null, and infinity becomes 1e999, which still exceeds any limit.
+    """Return JSON that any parser reads. All commands print theirs with this function.
 
-    Values and keys without a JSON type become strings. Unless the value must stay `whole`, huge texts are
-    shortened, and lone surrogates are escaped. A path keeps its surrogates, so that it still opens.
+    NaN becomes null, and infinity the largest float, which still exceeds any limit. Unless the value must
+    stay `whole`, huge texts are shortened, and lone surrogates are escaped. A path keeps its surrogates, so
+    that it still opens.
     """
 
-    def scalar(item: object, most: int) -> object:
-        if item is None or isinstance(item, int | float):
-            return item
-        text = item if isinstance(item, str) else str(item)
-        if whole or isinstance(item, os.PathLike):
-            return text
-        return shortened(without_surrogates(text), most)
+    def convert_scalar(item: object, is_key: bool) -> object:
+        if isinstance(item, float) and not math.isfinite(item) and not is_key:
+            return None if math.isnan(item) else math.copysign(sys.float_info.max, item)
+        plain = _number_or_text(item, is_key)
+        if whole or isinstance(item, os.PathLike) or not isinstance(plain, str):
+            return plain
+        return shortened(without_surrogates(plain), LONGEST_NAME if is_key else _LONGEST_JSON_STRING)
+
+    return json.dumps(with_json_types(value, convert_scalar), indent=indent)
+
+
+def _number_or_text(item: object, is_key: bool) -> object:
+    return item if item is None or isinstance(item, int | float | str) else str(item)
+
+
+def with_json_types(
+    value: object,
+    convert_scalar: Callable[[object, bool], object] = _number_or_text,
+    *,
+    most_array_items: int = _MOST_ARRAY_ITEMS,
+) -> Any:
+    """Return a value as dicts, lists, numbers, booleans and strings, including those of NumPy and torch.
+
+    Args:
+        convert_scalar: gets each other value, and True if it is a key. By default, it becomes a string.
+        most_array_items: a larger array counts as such another value.
+    """
 
     def convert(item: object) -> object:
-        if isinstance(item, dict):
-            return {scalar(key, LONGEST_NAME): convert(each) for key, each in item.items()}
+        item = _as_python_value(item, most_array_items)
+        if isinstance(item, Mapping):
+            return {
+                convert_scalar(_as_python_value(key, 0), True): convert(each) for key, each in item.items()
+            }
         if isinstance(item, list | tuple):
             return [convert(each) for each in item]
-        return scalar(item, _LONGEST_JSON_STRING)
+        return convert_scalar(item, False)
 
-    lenient = json.dumps(convert(value), indent=indent)
-    return _STRING_OR_NON_FINITE.sub(lambda found: _NON_FINITE.get(found[0], found[0]), lenient)
+    return convert(value)
+
+
+def _as_python_value(item: Any, most_array_items: int) -> object:
+    """Return any kind of number as Python's, and a small array as a list. Other values stay as they are."""
+    if item is None or isinstance(item, int | float | str):
+        return item
+    shape = getattr(item, "shape", None)
+    if isinstance(shape, tuple) and hasattr(item, "tolist"):
+        is_time = getattr(getattr(item, "dtype", None), "kind", "") in ("m", "M")  # `tolist` drops the unit
+        if is_time or (shape and math.prod(shape) > most_array_items):
+            return item
+        try:
+            item = item.tolist()
+        except RuntimeError, TypeError:  # a sparse tensor, or one without data
+            return item
+    if isinstance(item, Real | Decimal) and not isinstance(item, int):
+        with suppress(OverflowError, ValueError):  # a huge fraction, or a signalling NaN
+            return float(item)
+    return item
 
 
 def as_cell(text: str) -> str:

@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 import math
 import subprocess
+import sys
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 from dataclasses import asdict
+from decimal import Decimal
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import numpy as np
 import pytest
 from prometheus_client import Metric
 
@@ -59,11 +62,30 @@ def parse_strictly(text: str) -> Any:
     return parsed
 
 
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (np.float32(0.25), 0.25),
+        (np.int64(40), 40),
+        (np.float32(0.25) > 0.9, False),
+        (np.longdouble(0.5), 0.5),
+        (Decimal("0.5"), 0.5),
+        (np.array([[1, np.nan], [-np.inf, 0]], np.float32), [[1.0, None], [-sys.float_info.max, 0.0]]),
+        ({np.int64(3): (np.uint8(1),), np.True_: np.array(2)}, {"3": [1], "true": 2}),
+        (np.datetime64("2024-02-01T00:00:00", "ns"), "2024-02-01T00:00:00.000000000"),
+        (np.zeros(1 << 21, np.int8), "[0 0 0 ... 0 0 0]"),
+    ],
+    ids=lambda each: type(each).__name__,
+)
+def test_numbers_of_other_libraries_are_printed_as_numbers(value: Any, expected: Any) -> None:
+    assert strict_json(value) == json.dumps(expected)
+
+
 def test_strict_json_differs_from_json_only_where_that_is_invalid() -> None:
     usual = {"a": [1, 2.5, None, True, ("löss", LONG)], 3: {}, None: "NaN", "\\": 'a" Infinity'}
     assert strict_json(usual, indent=2) == json.dumps(usual, indent=2)
     odd = {"caf\udce9": [math.nan, (math.inf, -math.inf)], (1, 2): b"\xff"}
-    expected = {r"caf\udce9": [None, [math.inf, -math.inf]], "(1, 2)": r"b'\xff'"}
+    expected = {r"caf\udce9": [None, [sys.float_info.max, -sys.float_info.max]], "(1, 2)": r"b'\xff'"}
     assert parse_strictly(strict_json(odd)) == expected
 
 
@@ -276,9 +298,11 @@ def test_a_diverged_simulation_prints_null_and_stores_nan(
     file = tmp_path / "config.json"
     file.write_text(json.dumps(config))
     printed = output("simulate", file, "--json", "--quiet")
-    assert parse_strictly(printed)["result"] == {"loss": None, "model_epsilon": math.inf}
+    assert parse_strictly(printed)["result"] == {"loss": None, "model_epsilon": sys.float_info.max}
     (stored,) = tmp_path.glob("runs/*/outcome.json")
     assert math.isnan(json.loads(stored.read_text())["result"]["loss"])
+    (listed,) = parse_strictly(output("runs", stored.parent.parent, "--json"))
+    assert listed["result"] == parse_strictly(printed)["result"]
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -13,6 +12,7 @@ from urllib.parse import quote, unquote, urlsplit, urlunsplit
 from roleml.cli.broker.load import ADMIN_PASSWORD, administering, apply, require_topic_permissions
 from roleml.cli.command import at_least
 from roleml.messaging.rabbitmq.admin.passwords import read_passwords, write_passwords
+from roleml.shared.printable import strict_json
 from roleml.shared.shell import set_variable
 from roleml.shared.usage import CommandError
 
@@ -130,7 +130,7 @@ def run(arguments: argparse.Namespace) -> int:
     elif arguments.format == "env":
         print(environment(arguments, members, provision))
     elif arguments.format == "definitions" or arguments.apply is None:
-        print(json.dumps(provision.definitions(), indent=1))
+        print(strict_json(provision.definitions(), indent=1, whole=True))
     return 0
 
 

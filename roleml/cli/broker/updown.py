@@ -33,6 +33,7 @@ from roleml.messaging.rabbitmq.private.container import IMAGE, ContainerBroker
 from roleml.messaging.rabbitmq.private.endpoint import Endpoint
 from roleml.messaging.rabbitmq.private.server import Server
 from roleml.shared.posix import require_posix
+from roleml.shared.printable import strict_json
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
 
@@ -286,7 +287,11 @@ def down(arguments: argparse.Namespace) -> int:
         container.delete()
         broker.delete()
     if arguments.json:
-        print(json.dumps({"stopped": stopped, "folder": str(broker.folder), "deleted": arguments.delete}))
+        print(
+            strict_json(
+                {"stopped": stopped, "folder": str(broker.folder), "deleted": arguments.delete}, whole=True
+            )
+        )
     elif stopped:
         kept = "deleted its data" if arguments.delete else f"kept its data in {broker.folder}"
         print(f"stopped; {kept}")
@@ -301,7 +306,12 @@ def show(arguments: argparse.Namespace, running: Running, how: str) -> None:
     """Print how to reach the broker, as text or as JSON."""
     if arguments.json:
         shown = {"url": running.url, "management": running.management, "folder": running.folder}
-        print(json.dumps({**shown, "pids": list(running.processes.values()), "container": running.container}))
+        print(
+            strict_json(
+                {**shown, "pids": list(running.processes.values()), "container": running.container},
+                whole=True,
+            )
+        )
         return
     export = f"export ROLEML_BROKER='{running.url}'"
     if arguments.shell:
