@@ -127,6 +127,20 @@ def test_cells_have_the_value_that_a_reader_sees(cells: list[str], options: Any,
     assert columns(save("a;b\n" + "".join(f"{cell};1\n" for cell in cells)), **options)["a"] == values
 
 
+@pytest.mark.parametrize("first", ["02/01/1970", "Jan 1970"])  # a month is not parsed in bulk
+@pytest.mark.parametrize(
+    ("cell", "wrong", "right"),
+    [("01/13/1970", "day-first", "month-first"), ("13/01/1970", "month-first", "day-first")],
+)
+def test_a_date_that_is_impossible_in_the_given_order_is_an_error(
+    first: str, cell: str, wrong: str, right: str
+) -> None:
+    file = save(f"a;b\n{first};1\n;2\n{cell};3\n{cell};4\n")
+    with pytest.raises(ValueError, match=f"line 4 of t.csv has '{cell}' .* not a {wrong} date; .*'{right}'"):
+        columns(file, dates=wrong)
+    assert columns(file, dates=right)["a"][2:] == [12, 12]
+
+
 def test_a_note_names_the_short_spellings_that_stay_separate_where_others_are_joined() -> None:
     file = save("gene,answer\n" + "AA,Ja\nAa,ja\naa,ja\nAA,nein\nAa,nein\naa,Nein\n" * 5)
     (note,) = [note for note in read(file).source.notes if "different categories" in note]

@@ -317,10 +317,14 @@ class ColumnSurvey:
         words = [cells.words[at] for at in places]
         if kind == "date" and (dates := parse_dates(words)) is not None:
             preferred, other = dates.by_order[::-1] if self._style == DATE_ORDERS[1] else dates.by_order
+            if np.isnan(preferred).any():
+                self._require_configured_order(cells, places, lines)
             result[places] = times = np.where(np.isnan(preferred), other, preferred)
             if any(dates.offsets):
                 self._record_utc_offsets(dates.offsets, times.tolist())
             return result
+        if kind == "date":
+            self._require_configured_order(cells, places, lines)
         values = [self._parse_cell(kind, cell) for cell in words]
         if self.has_range:
             values = [np.nan if value is None else value for value in values]
@@ -336,6 +340,20 @@ class ColumnSurvey:
         if kind == "date":
             self._record_utc_offsets(map(utc_offset_minutes, words), result[places].tolist())
         return result
+
+    def _require_configured_order(self, cells: Words, places: Sequence[int], lines: Sequence[int]) -> None:
+        """Raise ValueError if a word at these `places` is a date only in another order than `dates` says."""
+        order = self._options.dates
+        if not order:
+            return
+        other = DATE_ORDERS[order == DATE_ORDERS[0]]
+        wrong = [at for at in places if parse_date(cells.words[at]).keys() == {other}]
+        if wrong:
+            row = int(np.argmax(np.isin(cells.codes, wrong)))
+            raise ValueError(
+                f"line {lines[row]} of {self.grid.name} has {cells.words[cells.codes[row]]!r} in the column "
+                f"{self.name!r}, which is not a {order} date; correct it, or set 'dates' to {other!r}"
+            )
 
     def _record_utc_offsets(self, offsets: Iterable[int], times: Sequence[float]) -> None:
         for offset, time in zip(offsets, times, strict=True):
