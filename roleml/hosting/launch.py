@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -29,6 +29,14 @@ class Profiling:
 
 
 @dataclass(frozen=True)
+class SharedSeed:
+    """The seed of a file's section `experiment`, and the configurations of all actors in that file."""
+
+    seed: int
+    configs: Sequence[Mapping[str, Any]]
+
+
+@dataclass(frozen=True)
 class Launch:
     """One actor to run in one process. It can be sent to that process if its configuration can."""
 
@@ -43,6 +51,9 @@ class Launch:
     """The time that its handlers have to finish when it is stopped."""
     watches_progress: bool = True
     """False if the parent itself warns of roles that checkpoints cannot continue."""
+    seeds_objects: bool = True
+    """False if the configuration already has the seeds of its models and datasets."""
+    shared_seed: SharedSeed | None = None
 
     @property
     def name(self) -> str:

@@ -44,6 +44,16 @@ def with_run_seed(config: Any, seed: int) -> Any:
     )
 
 
+def with_model_seed(config: Any, seed: int) -> Any:
+    """Do the same as `with_run_seed`, but only for the elements and options with "model" in their name."""
+
+    def add_seed(target: Any, arguments: Mapping[str, Any], key: Any) -> Mapping[str, Any]:
+        """Return the arguments for `target`, with a seed if `key` names a model."""
+        return _with_seed(target, arguments, seed) if "model" in str(key) else arguments
+
+    return _ArgumentRewriter(add_seed).rewrite(config)
+
+
 def with_shared_seeds(config: Any) -> Any:
     """Return a configuration in which a class or function with a `seed` in one place has one everywhere.
 

@@ -7,7 +7,8 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from roleml.hosting.launch import Launch
+from roleml.hosting.launch import Launch, SharedSeed
+from roleml.shared.collections.nested import value_at
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError, reading
 
@@ -46,6 +47,7 @@ def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] |
     _require_mapping(document, marks)
     _refuse_whole_run(document, marks, path)
     configs: list[tuple[Mapping[str, Any], Marks]] = [(document, marks)]
+    seed = 0
     if "profiles" in document:
         profiles = document["profiles"]
         if not isinstance(profiles, list) or not profiles:
@@ -54,6 +56,7 @@ def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] |
             problems.raise_if_any()
         _warn_of_conductor_keys(document, marks)
         shared = {**_shared_wait(document, marks), **_shared_actor_settings(document, marks)}
+        seed = value_at(document, "experiment", "seed") or 0
         for index, profile in enumerate(profiles):
             _require_mapping(profile, marks, ("profiles", index))
         configs = [
@@ -65,7 +68,11 @@ def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] |
         _require_mapping(shared, shared_marks)
         configs = [({**config, **shared}, marks.overlaid(shared_marks)) for config, marks in configs]
     completed = with_all_listeners([config for config, _ in configs])
-    return [Launch(config, marks) for config, (_, marks) in zip(completed, configs, strict=True)]
+    shared_seed = SharedSeed(seed, completed) if seed > 0 else None
+    return [
+        Launch(config, marks, shared_seed=shared_seed)
+        for config, (_, marks) in zip(completed, configs, strict=True)
+    ]
 
 
 def _refuse_whole_run(document: Mapping[str, Any], marks: Marks, path: str | os.PathLike[str]) -> None:

@@ -1,0 +1,92 @@
+"""The seed of `roleml run` and `roleml batch` reaches models and datasets, as that of a simulation does."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import roleml.essentials as rml
+from roleml.experiments.checks.launches import read_launches
+from roleml.hosting.foreground import prepare
+from roleml.simulation import Experiment
+
+
+@dataclass
+class Model:
+    seed: int = 10
+
+
+@dataclass
+class Rows:
+    seed: int = 20
+
+
+class Learner(rml.Role):
+    model = rml.Element(Model)
+    dataset = rml.Element(Rows)
+
+    def state_dict(self) -> dict[str, int]:
+        return {"round": 1}
+
+    def load_state_dict(self, state: dict[str, int]) -> None:
+        pass
+
+
+@pytest.fixture(autouse=True)
+def in_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+
+
+def actor(name: str = "a", rows: dict[str, int] | None = None, **keys: Any) -> dict[str, Any]:
+    impl = {
+        "model": {"class": f"{__name__}.Model"},
+        "dataset": {"class": f"{__name__}.Rows", "constructor_args": rows or {}},
+    }
+    return {"name": name, "roles": {"learner": {"class": f"{__name__}.Learner", "impl": impl}}, **keys}
+
+
+def seeds_of(config: dict[str, Any]) -> tuple[int, int]:
+    """Start the first actor of a file. Return the seeds of its model and its dataset."""
+    Path("actors.json").write_text(json.dumps(config))
+    built = prepare(read_launches("actors.json")[0])
+    try:
+        built.start()
+        role: Any = built.roles["learner"]
+        seeds = role.model().seed, role.dataset().seed
+        role.save_checkpoint()
+        return seeds
+    finally:
+        built.stop()
+
+
+@pytest.mark.parametrize(
+    ("keys", "model"), [({}, 10), ({"seed": 0}, 10), ({"seed": 1}, 11), ({"seed": 2}, 12)]
+)
+def test_the_seed_of_an_actor_changes_its_model_but_not_the_split_of_its_data(keys: Any, model: int) -> None:
+    assert seeds_of(actor(**keys)) == (model, 20)
+
+
+@pytest.mark.parametrize(("rows", "expected"), [(None, (13, 23)), ({"seed": 20}, (13, 20))])
+def test_a_list_of_actors_gets_the_seeds_of_its_simulation(rows: Any, expected: tuple[int, int]) -> None:
+    config = {"profiles": [actor(), actor("b", rows)], "experiment": {"seed": 3}}
+    assert seeds_of(config) == expected
+    impl = Experiment.load("actors.json").with_run_seed().config["profiles"][0]["roles"]["learner"]["impl"]
+    assert tuple(impl[name]["constructor_args"]["seed"] for name in ("model", "dataset")) == expected
+
+
+def test_an_own_seed_in_a_list_only_changes_the_model() -> None:
+    assert seeds_of({"profiles": [actor(seed=5), actor("b")], "experiment": {"seed": 3}}) == (15, 23)
+
+
+def test_a_resumed_actor_keeps_the_seeds_with_which_it_began() -> None:
+    config = {"profiles": [actor(checkpoint="saved", resume=True)], "experiment": {"seed": 3}}
+    assert seeds_of(config) == (13, 23)
+    assert Path("saved/a.checkpoint").exists()
+    assert seeds_of(config) == (13, 23)
+    Path("saved/a.seeded").unlink()  # now it looks like a checkpoint of 1.5.0
+    assert [seeds_of(config), seeds_of(config)] == [(10, 20)] * 2
