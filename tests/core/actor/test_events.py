@@ -677,13 +677,15 @@ def test_an_event_that_is_no_message_is_logged_and_later_ones_arrive(
 ) -> None:
     emitter, probe = Emitter(), Probe()
     mailbox = actors.start("E", {"emitter": emitter})._mailbox
-    actors.start("P", {"probe": probe})
+    failures = actors.start("P", {"probe": probe})._parts.calls.failures
     probe.subscribe(SOURCE, "news", probe.note, conditions={"n__ge": 0})
     mailbox.publish(SOURCE, "news", 1, content, mailbox.encode(content), {})
     emitter.news.emit({"n": Decimal("NaN")})
     emitter.news.emit({"n": 1})
     assert probe.next_args() == {"n": 1}
     assert caplog.text.count("dropped an unreadable message of E/emitter.news") == 1
+    (failure,) = failures.recorded()
+    assert "an event handler of P failed on E/emitter.news" in str(failure)
 
 
 def test_handlers_start_in_the_order_of_emission(probe: Probe, emitter: Emitter) -> None:

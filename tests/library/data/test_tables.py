@@ -136,7 +136,9 @@ def test_a_date_that_is_impossible_in_the_given_order_is_an_error(
     first: str, cell: str, wrong: str, right: str
 ) -> None:
     file = save(f"a;b\n{first};1\n;2\n{cell};3\n{cell};4\n")
-    with pytest.raises(ValueError, match=f"line 4 of .*t.csv has '{cell}' .* not a {wrong} date; .*'{right}'"):
+    with pytest.raises(
+        ValueError, match=f"line 4 of .*t.csv has '{cell}' .* not a {wrong} date; .*'{right}'"
+    ):
         columns(file, dates=wrong)
     assert columns(file, dates=right)["a"][2:] == [12, 12]
 
