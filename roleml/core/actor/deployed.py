@@ -61,12 +61,9 @@ class Deployed:
         return bool(self.roles or self._changes)
 
     def add_members(self, caller: RoleInstanceID, name: str, members: Iterable[RoleInstanceID]) -> None:
-        """Add members to a relationship, and remember those that are new. Without any, only declare it."""
+        """Add members to a relationship, and remember those that are new."""
         members = list(members)
         self.managers.add(caller)
-        if not members:
-            self._relationships.declare_relationship(name)
-            return
         with self._relationships:
             known = self._relationships.optional_members(name)
             self._relationships.add_to_relationship(name, *members)

@@ -212,7 +212,7 @@ def test_a_malformed_member_is_refused(manager: Manager, instances: Any) -> None
 
 
 def test_invalid_updates_of_relationships_are_refused(manager: Manager) -> None:
-    with pytest.raises(CallerError, match=r"'add', 'remove' or 'forget', not 'replace'"):
+    with pytest.raises(CallerError, match=r"'add', 'remove', 'forget' or 'declare', not 'replace'"):
         manager.do("update-relationship", relationship_name="x", op="replace", instances=[at("A/x")])
     with pytest.raises(HandlerError, match=r"ValueError: no role instance given"):
         manager.do("update-relationship", relationship_name="x", op="add", instances=[])
