@@ -145,7 +145,7 @@ def _as_python_value(item: Any, most_array_items: int) -> object:
             item = item.tolist()
         except RuntimeError, TypeError:  # a sparse tensor, or one without data
             return item
-    if isinstance(item, Real | Decimal) and not isinstance(item, int):
+    if not isinstance(item, int) and isinstance(item, Real | Decimal):
         with suppress(OverflowError, ValueError):  # a huge fraction, or a signalling NaN
             return float(item)
     return item

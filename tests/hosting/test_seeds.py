@@ -1,4 +1,4 @@
-"""The seed of `roleml run` and `roleml batch` reaches models and datasets, as that of a simulation does."""
+"""The seed of `roleml run` and `roleml batch` reaches models and datasets, as a simulation's seed does."""
 
 from __future__ import annotations
 

@@ -56,10 +56,11 @@ def check_option_types(
 
 
 def reject_quoted_arguments(
-    constructor: Callable[..., Any], arguments: Mapping[str, Any], path: KeyPath, errors: Problems
+    constructor: Any, arguments: Mapping[str, Any], path: KeyPath, errors: Problems
 ) -> None:
     """Report the arguments at `path` that have a number or "false" in quotes, where no string belongs."""
-    if not (inspect.isclass(constructor) or inspect.isfunction(constructor)):
+    has_annotations = inspect.isclass(constructor) or inspect.isfunction(constructor)
+    if not has_annotations:
         return
     for name, value in arguments.items():
         option = _option(constructor, name) if isinstance(value, str | list | dict) else None
