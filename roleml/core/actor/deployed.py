@@ -75,7 +75,7 @@ class Deployed:
         """Remove members from a relationship, and forget the additions that this has undone."""
         with self._relationships:
             self._relationships.remove_from_relationship(name, *members)
-            remaining = self._relationships.get_relationship_view(name)
+            remaining = self._relationships.optional_members(name)
 
             def is_undone(undo: partial[None]) -> bool:
                 relationship, *added = undo.args
