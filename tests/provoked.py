@@ -91,9 +91,7 @@ relationship_rules:
 """,
     "client1.yaml": """
 name: client1
-relationships:
-  server: [server/server]
-  server: [server2/server]
+src: missing
 """,
     "peers.yaml": """\
 profiles:

@@ -15,11 +15,10 @@ from __future__ import annotations
 
 import errno
 import io
-import logging
 import math
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
@@ -39,7 +38,6 @@ __all__ = [
     "Mark",
     "Marks",
     "ObjectFromYAML",
-    "Repeated",
     "YAMLError",
     "load_yaml",
     "load_yaml_with_marks",
@@ -50,7 +48,6 @@ __all__ = [
     "yaml_text",
 ]
 
-logger = logging.getLogger("roleml.yml")
 
 #: the path from the document to one of its values: mapping keys and list positions
 KeyPath = tuple[Any, ...]
@@ -120,23 +117,11 @@ class _MissingIncludeError(BrokenFileError, FileNotFoundError):
     """The included file does not exist."""
 
 
-class Repeated(NamedTuple):
-    """A duplicate key in a mapping. The first one, at `ignored`, has no effect."""
-
-    key: str
-    mark: Mark
-    ignored: Mark
-
-    def __str__(self) -> str:
-        return f"{self.key!r} is given twice; the value at {self.ignored} is ignored"
-
-
 class Marks:
     """The locations of the keys and values of a loaded document, including those of included files."""
 
-    def __init__(self, root: Node, repeated: Sequence[Repeated] = ()) -> None:
+    def __init__(self, root: Node) -> None:
         self._root = root
-        self.repeated = repeated
 
     def key(self, path: KeyPath) -> Mark:
         """Return the location of the last key of `path`.
@@ -192,11 +177,8 @@ class Loader(yaml.SafeLoader):
     Includes are relative to the folder of `stream.name`, if any.
     """
 
-    def __init__(
-        self, stream: Any, *, including: tuple[Path, ...] = (), repeated: list[Repeated] | None = None
-    ) -> None:
+    def __init__(self, stream: Any, *, including: tuple[Path, ...] = ()) -> None:
         super().__init__(stream)
-        self.repeated = [] if repeated is None else repeated
         name = getattr(stream, "name", None)
         self._file = Path(name) if isinstance(name, str | os.PathLike) else None
         self._including = including if self._file is None else (*including, self._file.absolute())
@@ -244,7 +226,7 @@ class Loader(yaml.SafeLoader):
             raise BrokenFileError(text, _mark(node)) from None
         with stream:
             _check_nesting(len(self._including), node)
-            included, loader = _compose(stream, self._including, self.repeated)
+            included, loader = _compose(stream, self._including)
         self.__includes += 1 + loader.__includes
         if self.__is_included:
             _check("YAML includes", self.__includes, "too many files are included", "include fewer", node)
@@ -295,7 +277,8 @@ class _Inclusion:
                 entries, target = [(key, self.expand(value))], own
                 if _identity(key) in own:
                     before = _mark(own[_identity(key)][0])
-                    self._loader.repeated.append(Repeated(key.value, _mark(key), before))
+                    text = f"{key.value!r} is given twice, also at {before}; join the two, or remove one"
+                    raise BrokenFileError(text, _mark(key))
             for entry in entries:
                 identity = _identity(entry[0])
                 target[identity] = entry
@@ -310,8 +293,9 @@ def load_yaml(filename: str | os.PathLike[str], *, edit: Callable[[bytes], bytes
 
     Raises:
         FileNotFoundError: the file, or an included one, does not exist.
-        BrokenFileError, a YAMLError: the file is not valid YAML. Or an include is malformed or circular, or
-            has a key path that does not exist. Or the file exceeds one of the `LIMITS`.
+        BrokenFileError, a YAMLError: the file is not valid YAML, or has a key twice. Or an include is
+            malformed or circular, or has a key path that does not exist. Or the file exceeds one of the
+            `LIMITS`.
         TypeError: a merged value is not a mapping.
     """
     return load_yaml_with_marks(filename, edit=edit)[0]
@@ -321,23 +305,17 @@ ObjectFromYAML = load_yaml
 
 
 def load_yaml_with_marks(
-    filename: str | os.PathLike[str], *, log: bool = True, edit: Callable[[bytes], bytes] | None = None
+    filename: str | os.PathLike[str], *, edit: Callable[[bytes], bytes] | None = None
 ) -> tuple[Any, Marks]:
-    """Work like `load_yaml`, but also return the locations of all keys and values, for error messages.
-
-    Duplicate keys are logged or, with `log=False`, only recorded in the marks.
-    """
-    repeated: list[Repeated] = []
+    """Work like `load_yaml`, but also return the locations of all keys and values, for error messages."""
     with Path(filename).open("rb") as stream:
         try:
-            root, _ = _compose(stream, (), repeated, edit)
+            root, _ = _compose(stream, (), edit)
             found = None if root is None else _construct(root)
         except RecursionError:  # each of several files may be within the limit
             text = beyond("YAML nesting", math.inf, *_TOO_DEEP)
             raise BrokenFileError(str(text), file=str(filename)) from None
-    for key in repeated if log else ():
-        logger.warning("%s: %s", key.mark, key)
-    return found, Marks(_empty_document(str(filename)) if root is None else root, repeated)
+    return found, Marks(_empty_document(str(filename)) if root is None else root)
 
 
 def named_values(texts: Iterable[str]) -> dict[str, Any]:
@@ -449,14 +427,13 @@ def _read_text(stream: IO[bytes], edit: Callable[[bytes], bytes] | None) -> str:
 def _compose(
     stream: IO[bytes],
     including: tuple[Path, ...],
-    repeated: list[Repeated],
     edit: Callable[[bytes], bytes] | None = None,
 ) -> tuple[Node | None, Loader]:
     content = _read_text(stream, edit)
     decoded = io.StringIO(content)
     decoded.name = stream.name  # for the marks and the includes
     try:
-        loader = Loader(decoded, including=including, repeated=repeated)
+        loader = Loader(decoded, including=including)
         try:
             return loader.get_single_node(), loader
         finally:

@@ -392,7 +392,6 @@ roles:
     options: {share: 1}
     callers: []
     impl: {model: {class: builtins.dict, serializer_destination: model.bin}}
-name: b
 """
 
 
@@ -439,7 +438,6 @@ def test_keys_without_effect_are_reported(folder: Path, capsys: pytest.CaptureFi
     ]
     assert [(each.mark and each.mark.line, each.text) for each in findings.warnings] == [
         (8, "'model.bin' is not used: there is no 'serializer', such as 'pickle'"),
-        (9, "'name' is given twice; the value at config.yaml:1:1 is ignored"),
     ]
     assert capsys.readouterr().err == ""
 

@@ -150,13 +150,11 @@ def test_the_error_for_an_invalid_merge_says_what_can_be_merged(write: Write, me
         load_yaml(write(a=f"<<: {merged}\n"))
 
 
-def test_a_repeated_key_is_reported(write: Write, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_repeated_key_is_an_error_that_names_both_places(write: Write) -> None:
     path = write(a="a: 1\nb: 2\na: 3\n")
-    assert load_yaml(path) == {"a": 3, "b": 2}
-    assert f"{path}:3:1: 'a' is given twice; the value at {path}:1:1 is ignored" in caplog.text
-
-
-# -- includes ------------------------------------------------
+    with pytest.raises(BrokenFileError) as caught:
+        load_yaml(path)
+    assert f"{path}:3:1: 'a' is given twice, also at {path}:1:1; join" in str(caught.value)
 
 
 def test_an_include_gives_the_document_of_the_file(write: Write) -> None:

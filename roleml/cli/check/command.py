@@ -84,10 +84,10 @@ def _of_machine(path: str) -> Findings | None:
         read_settings,
     )
     from roleml.library.conductor.types import RUN, TEMPLATE
-    from roleml.shared.yaml_files import load_yaml_with_marks
+    from roleml.shared.yaml_files import load_yaml
 
     with reading(path):
-        document, _ = load_yaml_with_marks(path, log=False)
+        document = load_yaml(path)
     if not isinstance(document, Mapping) or is_short(document):
         return None
     own = {*DEVICE_FILE.fields, *HUB_FILE.fields}

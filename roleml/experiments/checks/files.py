@@ -14,7 +14,7 @@ from roleml.core.builders.errors import ConfigError, Problem, require_mapping
 from roleml.core.builders.keys import ACTOR
 from roleml.experiments.checks.actors import ActorsCheck
 from roleml.experiments.checks.consistency import Check, listed, mappings
-from roleml.experiments.checks.findings import Code, Findings
+from roleml.experiments.checks.findings import Findings
 from roleml.experiments.checks.models import check_models
 from roleml.experiments.checks.result import check_result
 from roleml.experiments.checks.runs import RunCheck
@@ -55,14 +55,9 @@ def read(path: str | os.PathLike[str]) -> Check:
     """
     from roleml.shared.yaml_files import load_yaml_with_marks
 
-    config, marks = load_yaml_with_marks(path, log=False)
+    config, marks = load_yaml_with_marks(path)
     require_mapping(config, marks)
-    check = _compile_and_check(config, marks, Path(path).absolute().parent)
-    for key in marks.repeated:
-        check.findings.warnings.append(
-            Problem((), str(key), ConfigError, key.mark, code=Code.NO_EFFECT.value)
-        )
-    return check
+    return _compile_and_check(config, marks, Path(path).absolute().parent)
 
 
 def _compile_and_check(config: Mapping[str, Any], marks: Marks, folder: Path) -> Check:

@@ -61,12 +61,12 @@ def without_names(content: bytes) -> bytes:
 
 
 def load_with_names(file: Path) -> tuple[Any, Marks]:
-    """Work like `load_yaml_with_marks` without a log. The names in a long list have the mark of the list."""
+    """Work like `load_yaml_with_marks`. The names in a long list have the mark of the list."""
     lists = NameLists()
-    document, marks = load_yaml_with_marks(file, log=False, edit=lists.set_aside)
+    document, marks = load_yaml_with_marks(file, edit=lists.set_aside)
     if isinstance(document, dict):
         try:
             lists.fill_in(document)
         except yaml.YAMLError:  # the usual parser explains the mistake
-            return load_yaml_with_marks(file, log=False)
+            return load_yaml_with_marks(file)
     return document, marks

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime
-import logging
 import os
 import re
 import shlex
@@ -43,14 +42,12 @@ from roleml.hub.site_rules.rules import (
 from roleml.library.caveats import UNVERIFIED_KEYS_LIMIT
 from roleml.library.secure import KEYS
 from roleml.messaging.rabbitmq.proxy import Proxy
-from roleml.runs.settings import settings as values_in
 from roleml.shared import spool
 from roleml.shared.launchers import launcher_command
 from roleml.shared.paths import exists
 from roleml.shared.text_files import check_encoding
 from roleml.shared.usage import CommandError, reading
 
-logger = logging.getLogger("roleml.hub")
 
 
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
@@ -61,16 +58,6 @@ _HOURS = re.compile(rf"(?=.)(?:{_DAY}(?:-{_DAY})?)? ?(?:{_TIME}-{_TIME})?")
 OWN_KEYS = "keys"
 #: The lists of who is admitted. Only a missing key admits everybody; an empty one admits nobody.
 _ADMITTING = ("works_for", "users", "devices")
-#: The keys that protect a site. A second value would cancel the first, so it makes the file invalid.
-_PROTECTING = (
-    *(rule.name for rule in fields(Rules)),
-    "works_for",
-    "signed_only",
-    "sites",
-    "verify_keys",
-    "environment",
-    "sandbox",
-)
 
 
 def _period_includes(hours: str, moment: datetime.datetime) -> bool:
@@ -362,20 +349,10 @@ def read_sandbox_rule(file: Path) -> Sandbox | None:
 
 
 def _load_document(file: Path) -> tuple[Any, Problems]:
-    """Return the content of a file, and a list of problems that has each rule which is written twice."""
+    """Return the content of a file, and an empty list of problems that knows the places of its keys."""
     with reading(file):
         document, marks = load_with_names(file)
-    document = checked_content(document or {}, file)
-    problems = Problems(marks)
-    paths = [each.path for each in values_in(document)] if marks.repeated else []
-    protecting = {marks.key(path): path for path in paths if path[0] in _PROTECTING}
-    for repeated in marks.repeated:
-        if repeated.mark in protecting:
-            text = f"it is given twice, which would cancel the value at {repeated.ignored}; join the two"
-            problems.add(protecting[repeated.mark], text)
-        else:
-            logger.warning("%s: %s", repeated.mark, repeated)
-    return document, problems
+    return checked_content(document or {}, file), Problems(marks)
 
 
 def _validate_and_convert(

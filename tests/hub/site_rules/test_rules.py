@@ -109,7 +109,7 @@ def test_a_rule_has_short_forms(tmp_path: Path, text: str, expected: Any) -> Non
 )
 def test_a_wrong_rule_is_an_error(tmp_path: Path, text: str, error: str) -> None:
     (tmp_path / "a.yaml").write_text(text)
-    with pytest.raises(ConfigError, match=error):
+    with pytest.raises((ConfigError, CommandError), match=error):
         read_settings(DeviceSettings, tmp_path / "a.yaml")
 
 

@@ -41,7 +41,7 @@ def test_paths_begin_at_the_file_and_users_do_not_see_them(tmp_path):
     ("text", "error"),
     [
         ("sandbox:", "it has no value; write true or false"),
-        ("sandbox: true\nsandbox: false", "it is given twice"),
+        ("sandbox: true\nsandbox: false", "is given twice"),
         ("sandbox: bwrap", "expected true or false"),
         ("sandbox: {write: [/srv]}", "unknown key 'write'"),
         ("sandbox: {read: [missing]}", "missing does not exist; .* 'read' of the rule 'sandbox'"),
