@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tracemalloc
 import zlib
 
@@ -97,6 +98,33 @@ def test_the_patches_for_a_straggler_are_bounded(stride, monkeypatch):
     kept = [entry for base in range(1, history.version) if type(entry := history.entries(base)[0][0]) is list]
     assert 1 < len(kept) <= 64
     assert payload_bytes(kept[0]) <= MOST_PATCH_SHARE * weights.nbytes
+
+
+def test_the_patches_for_a_lost_member_add_no_work_to_a_new_version():
+    weights = noise(500_000)
+    history = history_of(weights)
+
+    def lines_of_next_version():
+        lines = 0
+
+        def count_lines(frame, event, argument):
+            nonlocal lines
+            lines += frame.f_code.co_filename == versions.__file__
+            return count_lines
+
+        weights[history.version] += 1
+        body, earlier_trace = codec.encode(weights), sys.gettrace()
+        sys.settrace(count_lines)
+        try:
+            history.add(body, needed_after=1)
+            history.entries(history.version - 1)
+        finally:
+            sys.settrace(earlier_trace)
+        return lines
+
+    lines = [lines_of_next_version() for _ in range(50)]
+    assert len(history.entries(1)[0][0]) == 50
+    assert 0 < lines[-1] <= lines[1]
 
 
 def test_a_member_whose_download_has_taken_hundreds_of_versions_catches_up_with_patches():

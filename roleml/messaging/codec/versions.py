@@ -11,9 +11,10 @@ No entry states a size, so a receiver allocates memory only in proportion to wha
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
+from itertools import takewhile
 from typing import Any
 
 import numpy as np
@@ -38,7 +39,9 @@ class Buffer:
     words: Memory
     #: the oldest version on which its patches can build
     since: int
-    patches: list[Patch] = field(default_factory=list)
+    #: the patches of each version that has any, the oldest first, and their total size
+    changes: deque[list[Patch]] = field(default_factory=deque)
+    patch_bytes: int = 0
     #: has an item for each upload that reads `words`, which must not change meanwhile
     readers: list[None] = field(default_factory=list)
 
@@ -46,17 +49,23 @@ class Buffer:
     def content(self) -> Memory:
         return self.words.view(np.uint8)
 
-    def forget_patches(self, needed_after: int) -> None:
-        """Drop the patches that nobody needs, and the oldest ones beyond the limits."""
-        sizes = Counter[int]()
-        for patch in self.patches:
-            sizes[patch.version] += patch.nbytes
-        for version in list(sizes):
-            is_too_much = len(sizes) > MOST_VERSIONS or sizes.total() > MOST_PATCH_SHARE * self.words.nbytes
-            if version <= needed_after or is_too_much:
-                del sizes[version]
-                self.since = version
-        self.patches = [patch for patch in self.patches if patch.version in sizes]
+    def add_patches(self, patches: list[Patch], needed_after: int) -> None:
+        """Keep a version's patches. Drop those that nobody needs, and the oldest ones beyond the limits."""
+        if patches:
+            self.changes.append(patches)
+            self.patch_bytes += sum(patch.nbytes for patch in patches)
+        while self.changes:
+            oldest = self.changes[0][0].version
+            is_too_large = self.patch_bytes > MOST_PATCH_SHARE * self.words.nbytes
+            if oldest > needed_after and len(self.changes) <= MOST_VERSIONS and not is_too_large:
+                break
+            self.patch_bytes -= sum(patch.nbytes for patch in self.changes.popleft())
+            self.since = oldest
+
+    def patches_after(self, base: int) -> list[Patch]:
+        """Return the patches since a version, in a time that does not depend on older ones."""
+        newer = list(takewhile(lambda patches: patches[0].version > base, reversed(self.changes)))
+        return [patch for patches in reversed(newer) for patch in patches]
 
 
 class History:
@@ -110,8 +119,7 @@ class History:
         blocks = blocks_of(buffer.words)
         for patch in patches:
             apply_patch(patch, blocks[patch.block])
-        buffer.patches = buffer.patches + patches
-        buffer.forget_patches(needed_after)
+        buffer.add_patches(patches, needed_after)
         return buffer
 
     def entries(self, base: int) -> tuple[list[Any], list[Buffer]]:
@@ -122,7 +130,7 @@ class History:
             if isinstance(buffer, int):
                 entries.append(buffer)
             elif base >= buffer.since:
-                entries.append([list(patch) for patch in buffer.patches if patch.version > base])
+                entries.append([list(patch) for patch in buffer.patches_after(base)])
             else:
                 entries.append(buffer.content)
                 used.append(buffer)
