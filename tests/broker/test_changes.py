@@ -18,7 +18,7 @@ from tests.core.actor.changes_contract import (
     start_adopter,
     start_learner,
 )
-from tests.core.actor.senders_contract import LatestValueContract
+from tests.core.actor.senders_contract import LatestValueContract, admitted
 from tests.faults import measures
 from tests.faults.proxy import Proxy
 
@@ -111,7 +111,7 @@ def test_a_restarted_member_downloads_only_the_latest_value(actors, new_link, na
     link.cut()
     for worker in workers:
         worker.base.kill()
-    wait_until(lambda: not learner.policy._sender._online)
+    wait_until(lambda: not admitted(learner))
     learner.publish({"weights": random_weights(20 * MB, seed=2)})
     link, url = new_link()
     link.down.bytes_per_s = 10 * MB

@@ -12,6 +12,9 @@ import time
 import numpy as np
 
 import roleml.essentials as rml
+from roleml.core.actor.senders.declaration import rosters_of
+from roleml.core.actor.senders.invariants import broken_invariants
+from roleml.core.actor.senders.recipients import OFFER_PAUSES_S
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
 STEPS = 40
@@ -19,6 +22,10 @@ STEPS = 40
 ATTEMPTS = 3
 #: A worker prints this word, since the caller of a cancelled task never sees its error.
 VIOLATION = "VIOLATION"
+
+
+class ChanceError(Exception):
+    """The error of a handler that fails at random."""
 
 
 def require(condition, text):
@@ -33,18 +40,28 @@ def pause(seconds):
 
 
 class Worker(rml.Role):
-    """A version is the start time of its publisher, and the number of its step."""
+    """A version is the start time of its publisher, and the number of its step.
 
-    def __init__(self, step_s):
+    Until the virtual time `calm_s`, `adopt` fails with the probability `sickness`, and jobs less often.
+    """
+
+    def __init__(self, step_s, sickness=0.0, calm_s=0.0):
         super().__init__()
         self.step_s, self.version, self.counts, self.jobs = step_s, (0, -1), {}, set()
+        self.sickness, self.calm_s = sickness, calm_s
+
+    def fail_at_random(self, probability):
+        now_s = time.time() - VIRTUAL_EPOCH_S
+        if now_s < self.calm_s and random.Random(f"{self.id} {now_s}").random() < probability:
+            raise ChanceError(f"{self.id} fails at random")
 
     @rml.Task(expand=True)
     def square(self, _, start_s, n, steps, flushed, data):
         require((data == n).all(), f"job {n} is torn")
         require((start_s, n) not in self.jobs, f"one process of {self.id} gets job {n} twice")
-        self.jobs.add((start_s, n))
         self.require_version(flushed)
+        self.fail_at_random(self.sickness / 2)
+        self.jobs.add((start_s, n))
         pause(steps * self.step_s)
         return n * n
 
@@ -65,6 +82,7 @@ class Worker(rml.Role):
         require(data.tobytes() == value_of(step, len(data)).tobytes(), f"version {version} is torn")
         require(version >= self.version, f"{self.id} gets version {version} after {self.version}")
         pause(step % 4 * self.step_s)
+        self.fail_at_random(self.sickness)
         self.version = version
 
     @rml.Service(expand=True)
@@ -102,7 +120,13 @@ class Boss(rml.Role):
                 args = {"session": (start_s, step), "flushed": flushed}
                 with self.workers.session() as session:
                     self.sessions.append([session.submit("count", args) for _ in range(4)])
+            self.check_invariants()
             time.sleep(step_s)
+
+    def check_invariants(self):
+        (roster,) = rosters_of(self)
+        broken = broken_invariants(roster)
+        require(not broken, "; ".join(broken))
 
     def check_jobs(self, timeout_s):
         """Check the outcome of each job. Return the number of lost sessions, and the jobs that were given up.
@@ -118,7 +142,7 @@ class Boss(rml.Role):
                 require(future.cancelled(), f"job {n} of {self.id} has ended as {future}")
             elif (error := future.exception()) is None:
                 require(future.result() == n * n, f"job {n} of {self.id} has the result {future.result()}")
-            else:
+            elif error.remote_type != ChanceError.__name__:
                 blamed = re.search(r"since it has lost (.*?)\. The job", str(error))
                 require(error.lost and blamed, f"job {n} of {self.id} has failed: {error}")
                 submitted_s, ended_s = [*self.times_s[n], time.time()][:2]
@@ -127,9 +151,10 @@ class Boss(rml.Role):
         for session in self.sessions:
             errors = [error for future in session if (error := future.exception())]
             counts = [future.result() for future in session if not future.exception()]
-            require(all(error.lost for error in errors), f"a session of {self.id} has failed: {errors}")
+            is_explained = all(error.lost or error.remote_type == ChanceError.__name__ for error in errors)
+            require(is_explained, f"a session of {self.id} has failed: {errors}")
             require(len(set(counts)) == len(counts), f"several processes have answered a session: {counts}")
-            lost_sessions += bool(errors)
+            lost_sessions += any(error.lost for error in errors)
         return lost_sessions, given_up
 
     def steps_of_workers(self):
@@ -165,7 +190,10 @@ class SimulatedBoss(Boss, rml.Runnable):
         self.work(self.seed, self.step_s)
         lost_sessions, given_up = self.check_jobs(10 * self.calm_s)
         time.sleep(max(VIRTUAL_EPOCH_S + self.calm_s - time.time(), 0))
+        if not self.policy.flush(60):  # a member that has failed waits for its next offer
+            time.sleep(OFFER_PAUSES_S[-1])
         require(self.policy.flush(60), f"{self.id} cannot flush")
+        self.check_invariants()
         steps = self.steps_of_workers()
         require(set(steps) == {STEPS - 1}, f"the workers of {self.id} end with the steps {steps}")
         outcome = {

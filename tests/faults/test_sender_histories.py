@@ -1,4 +1,4 @@
-"""`WorkerPool` and `LatestValue` in seeded histories of kills, stops, freezes, cuts and restarted callers."""
+"""`WorkerPool` and `LatestValue` in seeded histories of kills, stops, freezes, cuts and failing handlers."""
 
 from __future__ import annotations
 
@@ -60,6 +60,10 @@ def test_the_check_of_blame_counts_each_process_once_and_only_during_the_job():
 #: The histories of one simulation. They share nothing but its order of turns.
 TOGETHER = 10
 VIRTUAL_STEP_S = 4.0
+#: the time at which all faults have ended
+CALM_S = 500
+#: the probabilities with which a worker fails to take a value
+SICKNESSES = [0, 0.1, 0.3, 0.8]
 #: An outage is a freeze that nobody notices, a cut that ends just after it was noticed, or a long one.
 OUTAGES_S = [1, 10, DETECTION_S + 1, DETECTION_S + 1, DETECTION_S + 4, 50]
 
@@ -92,7 +96,7 @@ def simulate(folder, seeds, *, stored_tasks=False, changes=False):
     boss_class = "SimulatedBossWithChanges" if changes else "SimulatedBoss"
     for seed in seeds:
         rng, workers = random.Random(seed), [f"w{seed}-{n}" for n in range(WORKERS)]
-        options = {"seed": seed, "step_s": VIRTUAL_STEP_S, "calm_s": 500}
+        options = {"seed": seed, "step_s": VIRTUAL_STEP_S, "calm_s": CALM_S}
         boss = {"boss": {"class": f"{WORKLOAD}.{boss_class}", "options": options}}
         members = {"worker": [f"{name}/worker" for name in workers]}
         profiles.append({"name": f"lab{seed}", "roles": boss, "relationships": members})
@@ -100,7 +104,8 @@ def simulate(folder, seeds, *, stored_tasks=False, changes=False):
             crash_s = rng.uniform(1, STEPS * VIRTUAL_STEP_S / 2)
             devices[f"lab{seed}"] = {"running": [[0, crash_s], [crash_s + rng.choice([0.001, 5, 40]), None]]}
         for name in workers:
-            worker = {"class": f"{WORKLOAD}.Worker", "options": {"step_s": rng.choice([0.1, 1, 2])}}
+            health = {"sickness": rng.choice(SICKNESSES), "calm_s": CALM_S}
+            worker = {"class": f"{WORKLOAD}.Worker", "options": {"step_s": rng.choice([0.1, 1, 2]), **health}}
             profiles.append({"name": name, "roles": {"worker": worker}})
             devices[name] = {"running": intervals(rng, [0.001, 0.1, 5, 40])}
         for name in [f"lab{seed}", *workers]:
@@ -112,6 +117,7 @@ def simulate(folder, seeds, *, stored_tasks=False, changes=False):
     code, output = run_program(folder, "roleml", "simulate", "app.json", "--strict", "--seed", str(seeds[0]))
     assert code == 0, output
     assert VIOLATION not in output
+    assert "has not taken a value" in output, "no handler has failed"
     outcomes = list(map(json.loads, re.findall(r"history has passed: (\{.*\})", output)))
     faults = {name: faults_of(device) for name, device in devices.items() if name.startswith("w")}
     for outcome in outcomes:

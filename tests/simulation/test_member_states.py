@@ -155,6 +155,74 @@ class Search(rml.Role, rml.Runnable):
     assert simulate(tmp_path, source, "abc", devices)[0] == [["a 20", "b 20", "c 20"]]
 
 
+FAILING_ADOPT = """
+class Worker(rml.Role):
+    scale, failures = None, 0
+
+    @rml.Task(expand=True, concurrency=1)
+    def adopt(self, caller, scale):
+        if scale == 20 and self.failures < FAILURES.get(self.profile.name, 0):
+            self.failures += 1
+            time.sleep(0 if self.failures == 1 else REPEAT_S)
+            raise MemoryError("no room for the model")
+        self.scale = scale
+
+    @rml.Task(expand=True)
+    def score(self, caller):
+        time.sleep(1)
+        return f"{self.profile.name} {self.scale}"
+
+class Search(rml.Role, rml.Runnable):
+    workers = rml.WorkerPool("worker")
+    model = rml.LatestValue("worker", "adopt")
+
+    def run(self):
+        self.model.publish({"scale": 10})
+        time.sleep(60)
+        self.model.publish({"scale": 20})
+        show(self.model.flush())
+        jobs = [self.workers.submit("score") for _ in range(100)]
+        show(sorted({job.exception().remote_type if job.exception() else job.result() for job in jobs}))
+"""
+ALWAYS = 10**9
+
+
+@pytest.mark.parametrize(
+    ("failures", "devices", "expected"),
+    [
+        pytest.param(
+            {"b": 1}, {"b": outages((20, 70))}, [True, ["a 20", "b 20"]], id="once, after the flush"
+        ),
+        pytest.param({"a": ALWAYS, "b": ALWAYS}, {}, [False, ["MemoryError"]], id="all members"),
+        pytest.param(
+            {"b": ALWAYS},
+            {"a": {"running": [[0, 70], [100, None]]}},
+            [False, ["a 20"]],
+            id="the other restarts",
+        ),
+        pytest.param(
+            {"b": ALWAYS},
+            {"a": {"running": [[0, 70]]}},
+            [False, ["MemoryError", "a 20"]],
+            id="the other dies",
+        ),
+    ],
+)
+def test_a_member_that_fails_to_take_a_value_gives_no_result_and_fails_no_run(
+    tmp_path, failures, devices, expected
+):
+    source = f"FAILURES, REPEAT_S = {failures}, 0\n{FAILING_ADOPT}"
+    assert simulate(tmp_path, source, "ab", devices)[0] == expected
+
+
+def test_the_end_of_a_run_does_not_wait_for_a_repeated_offer(tmp_path):
+    source = f"FAILURES, REPEAT_S = {{'b': 2}}, 10_000\n{FAILING_ADOPT}"
+    shown, output = simulate(tmp_path, source, "ab")
+    assert shown == [False, ["a 20"]]
+    assert output.count("b/worker has not taken a value") == 1
+    assert "has waited" not in output
+
+
 def test_jobs_never_wait_behind_a_download_and_a_member_that_never_catches_up_still_works(tmp_path):
     source = """
 import threading
@@ -261,7 +329,7 @@ class Worker(rml.Role):
         return self.profile.name
 
 class Search(rml.Role, rml.Runnable):
-    workers = rml.WorkerPool("worker", rest_after=REST_AFTER)
+    workers = rml.WorkerPool("worker", **OPTIONS)
 
     def run(self):
         jobs = [self.workers.submit("score") for _ in range(200)]
@@ -272,43 +340,41 @@ BEGAN_S = time.monotonic()
 """
 
 
-def outcomes_with(folder, workers, rest_after, healed_s=1e9, devices=None):
-    source = f"REST_AFTER, HEALED_S = {rest_after}, {healed_s}\n{SICK_WORKERS}"
+def outcomes_with(folder, workers, healed_s=1e9, devices=None, **options):
+    source = f"OPTIONS, HEALED_S = {options}, {healed_s}\n{SICK_WORKERS}"
     (outcomes, seconds), output = simulate(folder, source, workers, devices)
     return Counter(outcomes), seconds, re.findall(r"WARNING.*lets sick/worker rest for (\d+) s", output)
 
 
-def test_a_failing_member_rests_for_a_growing_time_only_with_the_option(tmp_path):
-    counts, _, rests = outcomes_with(tmp_path, ["a", "b", "sick"], 3)
+def test_a_failing_member_rests_for_a_growing_time_unless_that_is_turned_off(tmp_path):
+    counts, _, rests = outcomes_with(tmp_path, ["a", "b", "sick"])
     assert (counts["failed"], rests) == (6, ["16", "64", "256"])
-    counts, _, rests = outcomes_with(tmp_path, ["a", "b", "sick"], None)
+    counts, _, rests = outcomes_with(tmp_path, ["a", "b", "sick"], rest_after=None)
     assert (counts["failed"], rests) == (198, [])
 
 
 def test_a_member_that_has_recovered_gets_its_share_after_its_rest(tmp_path):
-    counts, _, rests = outcomes_with(tmp_path, ["a", "sick"], 3, healed_s=10)
+    counts, _, rests = outcomes_with(tmp_path, ["a", "sick"], healed_s=10)
     assert (counts["failed"], rests) == (4, ["16"])
     assert abs(counts["a"] - 20 - counts["sick"]) <= 1
 
 
 def test_a_rest_outlasts_a_short_absence_of_the_healthy_member_but_not_a_long_one(tmp_path):
-    counts, _, _ = outcomes_with(
-        tmp_path, ["a", "sick"], 3, devices={"a": {"running": [[0, 10.5], [50, None]]}}
-    )
+    counts, _, _ = outcomes_with(tmp_path, ["a", "sick"], devices={"a": {"running": [[0, 10.5], [50, None]]}})
     assert counts == {"a": 194, "failed": 6}
-    counts, seconds, _ = outcomes_with(tmp_path, ["a", "sick"], 3, devices={"a": {"running": [[0, 10.5]]}})
+    counts, seconds, _ = outcomes_with(tmp_path, ["a", "sick"], devices={"a": {"running": [[0, 10.5]]}})
     assert (counts, round(seconds - 10.5)) == ({"a": 10, "failed": 190}, 60)
 
 
 def test_no_member_rests_if_all_fail(tmp_path):
-    counts, seconds, rests = outcomes_with(tmp_path, ["sick", "sick2", "sick3"], 3)
+    counts, seconds, rests = outcomes_with(tmp_path, ["sick", "sick2", "sick3"])
     assert (counts, rests) == ({"failed": 200}, [])
     assert seconds < 1  # on the virtual clock
 
 
 def test_an_only_member_never_rests_even_just_after_its_return(tmp_path):
     counts, seconds, rests = outcomes_with(
-        tmp_path, ["sick"], 3, devices={"sick": {"running": [[0, 0.01], [5, None]], "latency_ms": 20}}
+        tmp_path, ["sick"], devices={"sick": {"running": [[0, 0.01], [5, None]], "latency_ms": 20}}
     )
     assert (counts, rests) == ({"failed": 200}, [])
     assert seconds < 20  # on the virtual clock

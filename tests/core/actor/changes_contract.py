@@ -14,7 +14,7 @@ from roleml.core.actor.senders.change_sender import ChangeSender
 from roleml.core.actor.senders.outlet import Outlet
 from roleml.messaging.codec import Codec
 from tests.actors import DEADLINE_S, at, in_thread, wait_until
-from tests.core.actor.senders_contract import complaints
+from tests.core.actor.senders_contract import admitted, complaints
 
 
 class Adopter(rml.Role):
@@ -266,6 +266,31 @@ class ChangesContract:
         assert learner.policy.flush(DEADLINE_S)
         assert newcomer.versions == [0, 2]
         assert learner.is_exact_at(first, newcomer)
+
+    def test_a_newer_version_waits_for_the_upload_of_a_cancelled_one(self, actors, monkeypatch):
+        worker, learner = start_adopter(actors, "a"), start_learner(actors, "a")
+        weights, post = random_weights(1000), Outlet.post
+        has_begun, may_end = threading.Event(), threading.Event()
+
+        def slow_first_post(*args, **options):
+            if not has_begun.is_set():
+                has_begun.set()
+                assert may_end.wait(DEADLINE_S)
+            return post(*args, **options)
+
+        monkeypatch.setattr(Outlet, "post", slow_first_post)
+        learner.publish({"weights": weights})
+        assert has_begun.wait(DEADLINE_S)
+        learner.ctx.relationships.remove_from_relationship("worker", worker.id)
+        wait_until(lambda: not admitted(learner))
+        learner.publish({"weights": weights})
+        learner.ctx.relationships.add_to_relationship("worker", worker.id)
+        wait_until(lambda: admitted(learner))
+        has_overtaken = learner.policy.flush(0.3)
+        may_end.set()
+        assert not has_overtaken
+        assert learner.policy.flush(DEADLINE_S)
+        assert learner.is_exact_at(worker)
 
     @pytest.mark.parametrize("end", ["stop", "late stop", "stop of the role"])
     def test_a_stop_finishes_the_last_upload_within_its_time(self, actors, monkeypatch, end):

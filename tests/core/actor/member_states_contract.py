@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import queue
 
 import pytest
 
 import roleml.essentials as rml
-from roleml.core.actor.senders import job_sender
+from roleml.core.actor.actor import failures_of
+from roleml.core.actor.senders import job_sender, recipients
 from roleml.core.actor.senders.value_sender import LARGE_BYTES
 from tests.actors import DEADLINE_S, at, wait_until
 from tests.core.actor.senders_contract import (
@@ -20,6 +22,24 @@ from tests.core.actor.senders_contract import (
 )
 
 LARGE = {"weights": bytes(LARGE_BYTES + 1)}
+
+
+class Flaky(Worker):
+    """A member whose `adopt` fails while it has `failures` left."""
+
+    def __init__(self, failures):
+        super().__init__(holds=False)
+        self.failures = failures
+
+    def adopt(self, _, version, weights=()):
+        if self.failures:
+            self.failures -= 1
+            raise MemoryError("no room for the model")
+        super().adopt(_, version, weights)
+
+
+def start_flaky(actors, name, failures):
+    return actors.start(name, {"worker": Flaky(failures)}).roles["worker"]
 
 
 def members_of(pool, count):
@@ -133,16 +153,13 @@ class MemberStatesContract:
 
     # ready means proven
 
-    @pytest.mark.parametrize("version", [1, "broken"])
-    def test_a_new_member_gets_no_job_until_it_has_answered_the_value(
-        self, actors, caplog, monkeypatch, version
-    ):
+    def test_a_new_member_gets_no_job_until_it_has_taken_the_value(self, actors, caplog, monkeypatch):
         monkeypatch.setattr(job_sender, "STALL_WARNING_S", 0.1)
         monkeypatch.setattr(job_sender, "HELD_WARNING_S", 0.1)
         role = boss(actors, "a")
-        role.policy.publish({"version": version})
+        role.policy.publish({"version": 1})
         worker = start_worker(actors, "a")
-        assert worker.next_start() == ("a", version)
+        assert worker.next_start() == ("a", 1)
         future = role.workers.submit("square", {"n": 3})
         reason = "1 job cannot start, since a/worker has yet to take the value of lab/boss.policy"
         wait_until(lambda: f"lab/boss.workers: {reason}" in complaints(caplog))
@@ -163,6 +180,64 @@ class MemberStatesContract:
         assert worker.began.empty()
         worker.released.set()
         assert result(future) == 9
+
+    @pytest.fixture
+    def quick_offers(self, monkeypatch):
+        monkeypatch.setattr(recipients, "OFFER_PAUSES_S", (0.02,))
+
+    @pytest.mark.usefixtures("quick_offers")
+    def test_a_member_that_fails_to_take_the_value_gets_no_job_until_a_later_offer_succeeds(self, actors):
+        sick, _ = start_flaky(actors, "sick", math.inf), start_worker(actors, "a", holds=False)
+        role = boss(actors, "sick", "a")
+        role.policy.publish({"version": 1}, {"weights": bytes(100)})
+        assert not role.policy.flush(DEADLINE_S)
+        assert set(members_of(role.workers, 20)) == {"a"}
+        sick.failures = 0
+        wait_until(lambda: "sick" in members_of(role.workers, 2))
+        assert sick.values == [(1, [0] * 100)]
+        assert role.policy.flush(DEADLINE_S)
+        assert not failures_of(role.base).recorded()
+
+    @pytest.mark.usefixtures("quick_offers")
+    def test_one_failure_of_the_only_member_fails_no_job(self, actors):
+        role = boss(actors, "a")
+        role.policy.publish({"version": 1})
+        future = role.workers.submit("square", {"n": 3})
+        worker = start_flaky(actors, "a", 1)
+        assert result(future) == 9
+        assert [worker.next_start()[1] for _ in range(2)] == [1, 3]
+
+    @pytest.mark.usefixtures("quick_offers")
+    def test_jobs_fail_with_the_error_of_the_handler_until_there_is_a_value_that_fits(self, actors):
+        for name in "ab":
+            start_worker(actors, name, holds=False)
+        role = boss(actors, "a", "b")
+        role.policy.publish({"version": "broken"})
+        assert not role.policy.flush(DEADLINE_S)
+        for _ in range(2):  # the first jobs wait for a second offer
+            with role.workers.session() as session:
+                futures = [pool.submit("square", {"n": 3}) for pool in (role.workers, session)]
+            for error in map(error_of, futures):
+                assert (error.remote_type, error.lost) == ("ValueError", False)
+                assert "this value does not fit" in str(error)
+        role.policy.publish({"version": 2})
+        assert result(role.workers.submit("square", {"n": 3})) == 9
+
+    @pytest.mark.usefixtures("quick_offers")
+    def test_a_session_ends_if_its_member_cannot_take_the_value(self, actors):
+        sick = start_flaky(actors, "sick", 0)
+        role = boss(actors, "sick", "a")
+        with role.workers.session() as session:
+            assert result(session.submit("count", {"session": 0}))[0] == "sick"
+            start_worker(actors, "a", holds=False)
+            sick.failures = math.inf
+            role.policy.publish({"version": 1})
+            assert not role.policy.flush(DEADLINE_S)
+            error = error_of(session.submit("count", {"session": 0}))
+        assert error.lost
+        assert "sick/worker cannot take the value of lab/boss.policy" in str(error)
+        with role.workers.session() as session:
+            assert result(session.submit("count", {"session": 1}))[0] == "a"
 
     # the better member
 
@@ -204,7 +279,7 @@ class MemberStatesContract:
             role.policy.publish({"version": 1}, LARGE)
             slow.next_start()
             assert result(session.submit("count", {"session": 1})) == ("slow", 2)
-        wait_until(lambda: not role.policy._sender._deliveries.keys() - {slow.id})
+        wait_until(lambda: fast.id not in role.policy._sender.recipients.lacking)
         futures = [role.workers.submit("count", {"session": 0}) for _ in range(8)]
         assert {result(future)[0] for future in futures} == {"fast"}
         fast.base.stop()

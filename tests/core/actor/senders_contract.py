@@ -15,6 +15,7 @@ import pytest
 import roleml.essentials as rml
 from roleml.core.actor.actor import failures_of
 from roleml.core.actor.senders import job_sender
+from roleml.core.actor.senders.declaration import rosters_of
 from tests.actors import DEADLINE_S, at, in_thread, wait_until
 
 
@@ -99,6 +100,13 @@ def start_worker(actors, name, began=None, *, holds=True):
 
 def await_online(role, count):
     wait_until(lambda: role.workers._sender._queue.open_members == count)
+
+
+def admitted(role):
+    """Return the members that the senders of a role's only relationship count as in service."""
+    (roster,) = rosters_of(role)
+    with roster.lock:
+        return [member.id for member in roster.members.values() if member.is_admitted]
 
 
 def result(future):
@@ -493,7 +501,7 @@ class LatestValueContract:
         workers = [start_worker(actors, name, holds=False) for name in "abc"]
         role = boss(actors, *"abc")
         await_online(role, 3)
-        wait_until(lambda: len(role.policy._sender._online) == 3)
+        wait_until(lambda: len(admitted(role)) == 3)
         before = role.base.sent.nbytes
         role.policy.publish({"version": 1}, {"weights": bytes(1_000_000)})
         assert role.policy.flush(DEADLINE_S)
@@ -515,7 +523,7 @@ class LatestValueContract:
         role.policy.publish({"version": 0})
         first.next_start()
         getattr(first.base, end)()
-        wait_until(lambda: not role.policy._sender._online)
+        wait_until(lambda: not admitted(role))
         for version in range(1, 5):
             role.policy.publish({"version": version})
         assert role.policy.flush(DEADLINE_S)
@@ -538,13 +546,14 @@ class LatestValueContract:
             assert role.policy.flush(DEADLINE_S)
             actor.stop_role("worker")
 
-    def test_a_failed_handler_is_reported_and_gets_the_next_value(self, actors, caplog):
+    def test_a_failed_handler_is_logged_and_gets_the_next_value(self, actors, caplog):
         worker = start_worker(actors, "a", holds=False)
         role = boss(actors, "a")
         role.policy.publish({"version": "broken"})
         assert not role.policy.flush(DEADLINE_S)
         assert "a/worker has not taken a value of lab/boss.policy" in complaints(caplog)[0]
-        assert "this value does not fit" in str(failures_of(role.base).recorded()[0])
+        assert "this value does not fit" in caplog.text
+        assert not failures_of(role.base).recorded()
         role.policy.publish({"version": 2})
         assert role.policy.flush(DEADLINE_S)
         assert set(worker.versions) == {2}

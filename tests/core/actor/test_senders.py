@@ -25,6 +25,7 @@ from tests.core.actor.senders_contract import (
     LatestValueContract,
     PoolContract,
     Worker,
+    admitted,
     await_online,
     boss,
     complaints,
@@ -107,7 +108,7 @@ def test_a_member_may_be_a_role_of_the_same_actor_that_starts_later(actors):
     lab = actors.start("lab", {"search": role}, relationships={"worker": ["lab/worker"]})
     future = role.workers.submit("square", {"n": 4})
     role.policy.publish({"version": 1})
-    wait_until(lambda: role.workers._sender.describe_stall() and not role.policy._sender._online)
+    wait_until(lambda: role.workers._sender.describe_stall() and not admitted(role))
     lab.add_role("worker", worker)
     lab.start_role("worker")
     assert result(future) == 16
@@ -307,7 +308,7 @@ def test_an_error_while_sending_blocks_no_later_job_or_value(actors, monkeypatch
         return post(kind, *arguments, **options)
 
     monkeypatch.setattr(role.base._mailbox, "post", fail_once)
-    wait_until(lambda: role.policy._sender._online)
+    wait_until(lambda: admitted(role))
     begin_sending, this_thread = Sender._begin_sending, threading.current_thread()
 
     def begin_only_here_before_error(sender):  # Ctrl-C never reaches a thread of the pool

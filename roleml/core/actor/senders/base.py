@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
-from roleml.core.actor.senders.roster import Listener, Roster
+from roleml.core.actor.senders.roster import Roster
 from roleml.messaging.requests import Pending
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Instant, shared_pool
@@ -19,7 +19,7 @@ from roleml.shared.forks import REMEDY
 Send = Callable[[], None]
 
 
-class Sender(Listener, ABC):
+class Sender(ABC):
     """The state of one declaration in one role. Thread-safe, with the lock of its roster.
 
     One thread at a time sends, without the lock. So tasks leave in the order of the decisions.
@@ -31,7 +31,7 @@ class Sender(Listener, ABC):
         #: such as ``lab/search.workers``
         self.title = f"{self.outlet.source}.{attribute}"
         self._roster = roster
-        roster.listeners.append(self)
+        roster.wakers.append(self.continue_in_background)
         self._lock = roster.lock
         self._is_sending = False
         #: the handlers of tasks that have succeeded, and whether a thread is about to call them
@@ -51,12 +51,16 @@ class Sender(Listener, ABC):
         """Return the futures of its waiting and running jobs."""
         return []
 
+    def repeated_offers(self) -> list[Pending]:
+        """Return its tasks for members that have failed to take the same value. Nothing waits for them."""
+        return []
+
     # the end of the role
 
-    def expect_stop(self) -> None:
+    def expect_stop(self) -> None:  # noqa: B027  # optional
         """Record that the role's ``stop()`` is about to be called. `stop_waits` follows that."""
 
-    def record_return_of_run(self) -> None:
+    def record_return_of_run(self) -> None:  # noqa: B027  # optional
         """Record that the role's ``run()`` has returned by itself."""
 
     @abstractmethod

@@ -10,13 +10,14 @@ import logging
 import threading
 import uuid
 from functools import partial
-from typing import TYPE_CHECKING, BinaryIO, NamedTuple
+from typing import TYPE_CHECKING, BinaryIO
 
 from roleml.core.actor.error_translation import at_caller
 from roleml.core.actor.kept_payloads import NOT_KEPT, REFERENCE
+from roleml.core.actor.senders.member import LACKING, Delivery
 from roleml.core.actor.senders.outlet import is_from_successor
 from roleml.core.actor.senders.roster import Roster
-from roleml.core.actor.senders.value_sender import Delivery, ValueSender
+from roleml.core.actor.senders.value_sender import LARGE_BYTES, ValueSender
 from roleml.core.actor.value_version import ValueVersion
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.exceptions import CallerError
@@ -39,13 +40,6 @@ _NOTHING, _ORDINARY = 0, -1
 _CANNOT_DECODE = (DecodeError.__name__, ModuleNotFoundError.__name__)
 
 
-class _Holding(NamedTuple):
-    """The version that one process of a member is known to have."""
-
-    process: str
-    base: int
-
-
 class ChangeSender(ValueSender):
     """A `ValueSender` that sends only changes, and uploads in the background, to each group separately."""
 
@@ -58,11 +52,10 @@ class ChangeSender(ValueSender):
         self._history = History()
         #: guards the history, and is taken before the roster's lock
         self._history_lock = threading.Lock()
-        self._holdings: dict[RoleInstanceID, _Holding] = {}
         #: the members for which a value is being uploaded, even if its delivery has been cancelled
         self._uploading: set[RoleInstanceID] = set()
 
-    def publish(self, message: Message) -> None:
+    def _replace_value(self, message: Message) -> None:
         body = self.outlet.encode(message, self.title)
         if body.pickled:
             text = (
@@ -70,18 +63,15 @@ class ChangeSender(ValueSender):
                 "publish plain data such as a state_dict, or leave out changes=True"
             )
             raise at_caller(CallerError(text))
-        try:
-            with self._history_lock:
+        with self._history_lock:
+            with self._lock:
+                self._require_open()
+                oldest_base = self._oldest_base()
+            try:
+                self._history.add(body, oldest_base)
+            finally:  # the history has the new version even after Ctrl-C
                 with self._lock:
-                    self._require_open()
-                    oldest_base = self._oldest_base()
-                try:
-                    self._history.add(body, oldest_base)
-                finally:  # the history has the new version even after Ctrl-C
-                    with self._lock:
-                        self._record_version(self._history.version, body.nbytes)
-        finally:
-            self._send_one()
+                    self.recipients.record_version(self._history.version, is_large=body.nbytes > LARGE_BYTES)
 
     def write_value(self, file: BinaryIO) -> None:
         from roleml.messaging.codec.versions import whole_body
@@ -92,28 +82,26 @@ class ChangeSender(ValueSender):
 
     def _oldest_base(self) -> int:
         """Return the oldest version that a member has, or is about to get."""
-        held = [holding.base for holding in self._holdings.values() if holding.base > _NOTHING]
-        coming = [delivery.version for delivery in self._deliveries.values()]
-        return min(held + coming, default=self._version)
+        bases = (member.copies[self.title].base for member in self._roster.members.values())
+        held = [base for base in bases if base > _NOTHING]
+        coming = [delivery.version for delivery in self.recipients.deliveries()]
+        return min(held + coming, default=self.recipients.version)
 
     # deliveries
 
     def _ready_members(self) -> list[RoleInstanceID]:
         """Leave out those with an unfinished upload, whose older value could arrive after the newer one."""
-        return [member for member in self._due if member not in self._uploading]
+        return [member for member in self.recipients.due if member not in self._uploading]
 
-    def _send(self, _: Message | None, deliveries: dict[RoleInstanceID, Delivery]) -> None:
-        groups: dict[int, dict[RoleInstanceID, Delivery]] = {}
+    def _send(self, _: Message | None, deliveries: list[Delivery]) -> None:
+        groups: dict[int, list[Delivery]] = {}
         with self._history_lock:
             with self._lock:
-                self._uploading.update(deliveries)
-                for member, delivery in deliveries.items():
-                    delivery.version, delivery.is_large = self._version, self._is_large  # may be newer now
-                    holding = self._holdings.get(member)
-                    # The roster does not know the process of a simulated member that was dormant.
-                    if holding is not None and delivery.process in (holding.process, ""):
-                        delivery.base = holding.base
-                    groups.setdefault(delivery.base, {})[member] = delivery
+                for delivery in deliveries:
+                    self._uploading.add(delivery.member)
+                    delivery.version = self.recipients.version  # it may be newer now
+                    delivery.is_large = self.recipients.is_large
+                    groups.setdefault(delivery.base, []).append(delivery)
             for base, group in groups.items():
                 self._in_background(partial(self._upload, group, *self._lend_version(base)))
 
@@ -128,20 +116,19 @@ class ChangeSender(ValueSender):
         )
         return version, buffers
 
-    def _upload(
-        self, deliveries: dict[RoleInstanceID, Delivery], version: ValueVersion, buffers: list[Buffer]
-    ) -> None:
-        is_ordinary = any(delivery.base == _ORDINARY for delivery in deliveries.values())
+    def _upload(self, deliveries: list[Delivery], version: ValueVersion, buffers: list[Buffer]) -> None:
+        is_ordinary = any(delivery.base == _ORDINARY for delivery in deliveries)
+        members = [delivery.member for delivery in deliveries]
         try:
             with waiting(), self.outlet.ctx.activate():
-                tasks = self._post(list(deliveries), version, is_ordinary=is_ordinary)
+                tasks = self._post(members, version, is_ordinary=is_ordinary)
             self._follow(deliveries, tasks)
         finally:
             for buffer in buffers:
                 buffer.readers.pop()
-            with self._changed:
-                self._uploading.difference_update(deliveries)
-                self._changed.notify_all()
+            with self._lock:
+                self._uploading.difference_update(members)
+                self._roster.changed.notify_all()
             self.continue_in_background()
 
     def _post(
@@ -157,47 +144,42 @@ class ChangeSender(ValueSender):
                 return [self.outlet.failed_task(member, self._channel, error) for member in members]
         return self.outlet.post(members, self._channel, message, needs_sender=True)
 
-    def _handle_ended_task(self, member: RoleInstanceID, delivery: Delivery, task: Pending) -> None:
+    def _handle_ended_task(self, delivery: Delivery, task: Pending) -> None:
         base = _base_after(delivery, task)
         with self._lock:
-            if self._deliveries.get(member) is not delivery:
+            if not delivery.is_open:
                 return
             if base is not None:
-                self._holdings[member] = _Holding(task.process or delivery.process, base)
+                copy = self._roster.members[delivery.member].copies[self.title]
+                copy.base, copy.process_of_base = base, task.process or delivery.process
         if base == _ORDINARY:
             with self.outlet.ctx.activate():
                 text = "%s gets whole values of %s, since it cannot read changes: %s"
-                logger.warning(text, member, self.title, task.error)
+                logger.warning(text, delivery.member, self.title, task.error)
         if base in (_NOTHING, _ORDINARY):
-            self._repeat({member: delivery})
+            with self._lock:
+                self.recipients.repeat(delivery)
         else:
-            super()._handle_ended_task(member, delivery, task)
-
-    def drop(self, member: RoleInstanceID) -> None:
-        self._holdings.pop(member, None)
-        super().drop(member)
+            super()._handle_ended_task(delivery, task)
 
     # the end of the role
 
     def finish_uploads(self, deadline: Deadline) -> bool:
-        with self._lock:
-            last = self._version
+        recipients = self.recipients
+        last = recipients.version
 
         def is_unsent() -> bool:
-            if self._due and self._version == last:
+            if recipients.version == last and recipients.due.keys() & recipients.lacking:
                 return True
-            return any(
-                delivery.task is None and delivery.version <= last and member in self._online
-                for member, delivery in self._deliveries.items()
-            )
+            return any(each.task is None and each.version <= last for each in recipients.deliveries(LACKING))
 
         while True:
-            with self._changed:
-                if not is_unsent():
+            with self._lock:
+                if self._roster.is_closed or not is_unsent():
                     return True
                 if deadline.exhausted:
                     return False
-                self._changed.wait(min(CHECK_S, deadline.next_wait_s()))
+                self._roster.changed.wait(min(CHECK_S, deadline.next_wait_s()))
             deadline.report(logger, "stopping; waiting for the upload of %s", self.title)
 
     def reset_after_fork(self, *, is_copy: bool) -> None:

@@ -16,7 +16,7 @@ from roleml.core.context import RoleInstanceID
 
 
 class Standing(IntEnum):
-    """The degrees to which an online member is fit for a job. Only `HELD` affects a session's member."""
+    """The degrees to which an online member is fit for a job. The last two also affect sessions."""
 
     READY = 0
     SUSPECT = 1
@@ -28,7 +28,9 @@ class Standing(IntEnum):
     RESTING = 4
     """It gets no job, since its last ones have failed."""
     HELD = 5
-    """It gets no job until it has answered."""
+    """It gets no job until it has answered, or has taken a value."""
+    UNABLE = 6
+    """It keeps failing to take a value, so no job waits for it."""
 
 
 #: The order in which members with a free slot get jobs, the lowest first: a tier, the number of running jobs,
@@ -110,6 +112,14 @@ class JobQueue[J: QueuedJob]:
             return 0
         return len(self._waiting) + len(self._requeued)
 
+    @property
+    def has_only_unable_members(self) -> bool:
+        return 0 < self._standings[Standing.UNABLE] == self.open_members
+
+    def standing_of(self, member_id: RoleInstanceID) -> Standing | None:
+        member = self._members.get(member_id)
+        return None if member is None else member.standing
+
     def _count_members(self, up_to: Standing) -> int:
         return sum(count for standing, count in self._standings.items() if standing <= up_to)
 
@@ -123,7 +133,11 @@ class JobQueue[J: QueuedJob]:
         """Return all unfinished jobs, the running ones first."""
         running = (job for member in self._members.values() for job in member.running)
         parked = (job for member in self._members.values() for job in member.parked)
-        return list(dict.fromkeys([*running, *parked, *self._requeued.values(), *self._waiting]))
+        return list(dict.fromkeys([*running, *parked, *self.waiting_jobs()]))
+
+    def waiting_jobs(self) -> list[J]:
+        """Return the jobs that wait for any member."""
+        return [*self._requeued.values(), *self._waiting]
 
     # members
 
@@ -137,13 +151,15 @@ class JobQueue[J: QueuedJob]:
         self._set_standing(member, standing)
         return True
 
-    def suspend(self, member_id: RoleInstanceID) -> list[J]:
-        """Give a member no new jobs, and break its sessions. Return their jobs, for `remove`."""
-        member = self._members.get(member_id)
-        if member is None:
-            return []
-        self._set_standing(member, None)
-        return [job for affinity in list(member.affinities) for job in self.break_session(affinity)]
+    def suspend(self, member_id: RoleInstanceID) -> None:
+        """Give a member no new jobs."""
+        if member_id in self._members:
+            self._set_standing(self._members[member_id], None)
+
+    def break_sessions_at(self, member_id: RoleInstanceID) -> list[J]:
+        """Break the sessions of a member. Return their jobs, for `remove`."""
+        affinities = self._members[member_id].affinities if member_id in self._members else ()
+        return [job for affinity in list(affinities) for job in self.break_session(affinity)]
 
     def _set_standing(self, member: _Member[J], standing: Standing | None) -> None:
         if member.standing is not None:
@@ -289,7 +305,7 @@ class JobQueue[J: QueuedJob]:
             return None
         if standing <= _SUSPECT:
             return _READY, load, standing is _SUSPECT
-        if standing is Standing.HELD:
+        if standing >= Standing.HELD:
             return None
         if member.affinities:
             return _SUSPECT, load, standing is Standing.RESTING

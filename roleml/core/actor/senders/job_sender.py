@@ -15,7 +15,8 @@ from typing import Any
 
 from roleml.core.actor.senders.base import Send, Sender
 from roleml.core.actor.senders.job_future import JobFuture, PoolStoppedError
-from roleml.core.actor.senders.job_queue import Affinity, JobQueue, QueuedJob, without
+from roleml.core.actor.senders.job_queue import Affinity, JobQueue, QueuedJob, Standing, without
+from roleml.core.actor.senders.member import Member
 from roleml.core.actor.senders.outlet import (
     Identity,
     Outcome,
@@ -32,7 +33,6 @@ from roleml.core.role.types import Message
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.exceptions import MessagingError
 from roleml.messaging.requests import Pending
-from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import shared_pool
 from roleml.shared.interruptions import is_interrupted
@@ -220,11 +220,13 @@ class JobSender(Sender, Pool):
 
     def _begin_attempt(self) -> Send | None:
         job = self._start_next_job()
+        if job is None and self._queue.stalled_jobs:
+            self._fail_jobs_without_value()
         self._track_stall()
         if job is None:
             return None
         member = job.members[-1]
-        attempt = _Attempt(member, self._roster.identity(member))
+        attempt = _Attempt(member, self._roster.members[member].identity)
         job.attempts += (attempt,)
         return partial(job.context.run, self._send, job, attempt)
 
@@ -239,6 +241,23 @@ class JobSender(Sender, Pool):
             else:
                 break
         return job
+
+    def _fail_jobs_without_value(self) -> None:
+        """Give the waiting jobs the error of a value's handler, if no member can take that value."""
+        if self._roster.departed or not self._queue.has_only_unable_members:
+            return
+        _, task = next(filter(None, map(Member.inability, self._roster.members.values())))
+        jobs = self._queue.waiting_jobs()
+        for job in jobs:
+            self._abort(job)
+        self._in_background(partial(self._fail_like, task, jobs))
+
+    def _fail_like(self, task: Pending, jobs: Collection[_Job]) -> None:
+        assert task.error is not None
+        unread = self.outlet.failed_task(RoleInstanceID(*task.target), task.channel, task.error)
+        failure = self.outlet.failure_of(unread)
+        for job in jobs:
+            job.future.fail(failure)
 
     def _send(self, job: _Job, attempt: _Attempt) -> None:
         try:
@@ -373,12 +392,11 @@ class JobSender(Sender, Pool):
 
     # members
 
-    def admit(self, member: RoleInstanceID) -> None:
+    def admit(self, member: Member) -> None:
         self.rank(member)
-        process = self._roster.identity(member).process
         for job, attempt in self._attempts_at(member):
             is_addressed = attempt.addressee.process != ""
-            if is_addressed and attempt.addressee.process == process:
+            if is_addressed and attempt.addressee.process == member.identity.process:
                 self._resume(job, attempt)
             elif is_addressed or attempt.is_cut_off:
                 self._repeat(job, attempt, is_lost=False)
@@ -390,14 +408,21 @@ class JobSender(Sender, Pool):
             job.losses = without(job.losses, attempt.member)
             self._queue.resume(job)
 
-    def rank(self, member: RoleInstanceID) -> None:
-        if self._queue.rank(member, self._roster.standing(member, self)):
+    def rank(self, member: Member) -> None:
+        standing = member.standing(self.title)
+        if self._queue.rank(member.id, standing):
+            if standing is Standing.UNABLE:
+                self._break_sessions(self._queue.break_sessions_at(member.id))
             self.continue_in_background()
 
-    def suspend(self, member: RoleInstanceID) -> None:
+    def standing_of(self, member: RoleInstanceID) -> Standing | None:
+        return self._queue.standing_of(member)
+
+    def suspend(self, member: Member) -> None:
         for job, attempt in self._attempts_at(member):
             self._take_waiting_answer(job, attempt)
-        self._break_sessions(self._queue.suspend(member))
+        self._queue.suspend(member.id)
+        self._break_sessions(self._queue.break_sessions_at(member.id))
 
     def _take_waiting_answer(self, job: _Job, attempt: _Attempt) -> None:
         """Complete a running job if its answer has arrived, since the news of a stop may overtake that."""
@@ -407,20 +432,20 @@ class JobSender(Sender, Pool):
         if not self._is_from_other_instance(job, task) and self._take_answer(job, attempt, task):
             self._in_background(partial(self._complete, job.future, task))
 
-    def cut_off(self, member: RoleInstanceID) -> None:
+    def cut_off(self, member: Member) -> None:
         for job, attempt in self._attempts_at(member):
             if not attempt.is_cut_off:
                 attempt.is_cut_off = attempt.was_cut_off = True
                 self._offer_again(job, attempt, is_lost=True)
 
-    def drop(self, member: RoleInstanceID) -> None:
+    def drop(self, member: Member) -> None:
         for job, attempt in self._attempts_at(member):
             self._repeat(job, attempt, is_lost=False)
-        self._queue.forget(member)
+        self._queue.forget(member.id)
 
-    def _attempts_at(self, member: RoleInstanceID) -> list[tuple[_Job, _Attempt]]:
-        jobs = self._queue.running_at(member)
-        return [(job, attempt) for job in jobs for attempt in job.attempts if attempt.member == member]
+    def _attempts_at(self, member: Member) -> list[tuple[_Job, _Attempt]]:
+        jobs = self._queue.running_at(member.id)
+        return [(job, attempt) for job in jobs for attempt in job.attempts if attempt.member == member.id]
 
     def _break_sessions(self, jobs: Collection[_Job]) -> None:
         """Remove the jobs of broken sessions, and let them fail."""
@@ -433,13 +458,18 @@ class JobSender(Sender, Pool):
         for job in jobs:
             session = _session_of(job)
             assert session.member is not None
-            text = (
-                f"a session of {self.title} has ended, since {session.member} was lost or has restarted; "
-                "begin a new session"
-            )
             with self._lock:
-                session.loss = session.loss or self.outlet.loss(session.member, job.channel, text)
+                session.loss = session.loss or self._loss_of_session(session.member, job.channel)
             job.future.fail(session.loss)
+
+    def _loss_of_session(self, member_id: RoleInstanceID, channel: str) -> TaskFailure:
+        member = self._roster.members.get(member_id)
+        cause = "was lost or has restarted"
+        if member is not None and (inability := member.inability()):
+            title, task = inability
+            cause = f"cannot take the value of {title} ({task.error})"
+        text = f"a session of {self.title} has ended, since {member_id} {cause}; begin a new session"
+        return self.outlet.loss(member_id, channel, text)
 
     # waits
 
@@ -453,16 +483,14 @@ class JobSender(Sender, Pool):
             self._stall = None
         elif self._stall is None:
             self._stall = Deadline()
-            shared_clock().after(STALL_WARNING_S, partial(self._warn_of_stall, self._stall))
+            self.outlet.after(STALL_WARNING_S, partial(self._warn_of_stall, self._stall))
 
     def _warn_of_stall(self, stall: Deadline, *, spares_held_members: bool = True) -> None:
         described = self.describe_stall()
         if described is None or self._stall is not stall:
             return
         if spares_held_members and not described["lacks_quorum"]:
-            shared_clock().after(
-                HELD_WARNING_S, partial(self._warn_of_stall, stall, spares_held_members=False)
-            )
+            self.outlet.after(HELD_WARNING_S, partial(self._warn_of_stall, stall, spares_held_members=False))
         else:
             self._log(logging.WARNING, f"{self.title}: {described['reason']}")
 
@@ -475,7 +503,8 @@ class JobSender(Sender, Pool):
             stall, jobs = self._stall, self._queue.stalled_jobs
             if stall is None or not jobs:
                 return None
-            holds = self._roster.describe_holds(self)
+            admitted = [member for member in self._roster.members.values() if member.is_admitted]
+            holds = [hold for member in admitted if (hold := member.describe_hold(self.title))]
         cause = some_of(holds) if holds else self._describe_absence()
         reason = f"{counted(jobs, 'job')} cannot start, since {cause}"
         return {"reason": reason, "for_s": stall.waited_s, "lacks_quorum": not holds}

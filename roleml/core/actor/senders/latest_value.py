@@ -19,7 +19,8 @@ class LatestValue(SenderDeclaration[ValueSender]):
     Each value is a call of the members' task. At most one is on its way to each member, so a busy member
     skips values, and ends with the latest. Members that are idle together share one upload. A member that
     joins or returns gets the latest value, unless it still has it, and until then no job from this role's
-    pools for the same relationship. If its handler fails, that is logged, and it gets the next value.
+    pools for the same relationship. If its handler fails, that is logged. It is then offered the value
+    again, and gets no job until it has taken one.
 
     Args:
         relationship: the relationship whose members get the values.
@@ -51,7 +52,7 @@ class LatestValue(SenderDeclaration[ValueSender]):
         self._sender.publish(message or Message(args or {}, payloads or {}))
 
     def flush(self, timeout_s: float | None = None) -> bool:
-        """Wait until each online member has handled the latest value, and return True.
+        """Wait until each online member has taken the latest value, and return True.
 
         Returns False after `timeout_s`, if a member's handler has failed on it, or if this role ends first.
         A stop ends the wait of ``run()``, which then gets two seconds for a further `flush`.

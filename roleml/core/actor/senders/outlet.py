@@ -19,6 +19,8 @@ from roleml.messaging.exceptions import CodecError, InvocationFailedError, MsgCo
 from roleml.messaging.mailbox import Mailbox, roles_in_service
 from roleml.messaging.requests import Pending
 from roleml.messaging.transport import Absence
+from roleml.shared.clock import shared_clock
+from roleml.shared.executors import shared_pool
 
 
 class Outcome(Enum):
@@ -148,6 +150,18 @@ class Outlet:
         """Ask whether a member is in service. `confirms` and `identity_in` read the answer."""
         return self._mailbox.probe_role(member)
 
+    def ask_identity(self, member: RoleInstanceID, take: Callable[[Identity | None], None]) -> None:
+        """Probe a member, and pass its identity to `take`, or None unless it is in service."""
+        probe = self.probe(member)
+        self.when_done(probe, lambda: take(identity_in(probe) if confirms(probe, member) else None))
+
+    def after(self, delay_s: float, step: Callable[[], None]) -> None:
+        """Let another thread take a step after a delay."""
+        if delay_s:
+            shared_clock().after(delay_s, step)
+        else:
+            shared_pool().submit(step)
+
     def outcome_of(self, task: Pending, process: str = "") -> Outcome:
         """Classify a task that is done, and was meant for a `process`. This may wait for its member."""
         if is_from_successor(task, process):
@@ -189,7 +203,7 @@ class Outlet:
         """Return a failure with a `HandlerError` whose `lost` is True."""
         return self.failure_of(self.failed_task(member, channel, MsgConnectionError(text)))
 
-    def failed_task(self, member: RoleInstanceID, channel: str, error: Exception) -> Pending:
+    def failed_task(self, member: RoleInstanceID, channel: str, error: BaseException) -> Pending:
         """Return a task that was never sent, and has failed with this error."""
         task = Pending("", Kind.TASK, self.source, member, channel)
         task.fail(error)

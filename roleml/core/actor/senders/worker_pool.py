@@ -48,11 +48,11 @@ class WorkerPool(SenderDeclaration[JobSender]):
         attempts: a job fails once this many processes were lost while they had it, and have not returned.
             A member's clean stop does not count.
         rest_after: the number of failed jobs in a row after which a member gets none for a growing time,
-            unless all members fail. By default, no member rests.
+            unless all members fail. With None, no member rests.
     """
 
     def __init__(
-        self, relationship: str, *, slots: int = 1, attempts: int = 3, rest_after: int | None = None
+        self, relationship: str, *, slots: int = 1, attempts: int = 3, rest_after: int | None = 3
     ) -> None:
         super().__init__(relationship, _EXAMPLE)
         self._slots = _checked_count("slots", slots)
@@ -75,8 +75,8 @@ class WorkerPool(SenderDeclaration[JobSender]):
         """Queue a call of a task, and return its future. The content is copied, so you may change it.
 
         The future has the errors of `Role.call_task`. After the last attempt, it has a `HandlerError` whose
-        ``lost`` is True. Cancelling it also cancels a running task. If the submitting task is cancelled, so
-        is the job.
+        ``lost`` is True. If no member can take a `LatestValue` of the role, it has that handler's error.
+        Cancelling it also cancels a running task. If the submitting task is cancelled, so is the job.
 
         Raises:
             CallerError: the content cannot be sent.
@@ -136,9 +136,9 @@ class WorkerPool(SenderDeclaration[JobSender]):
 class WorkerSession:
     """Jobs of a `WorkerPool` that go to one member. An idle session holds no slot.
 
-    The first job chooses the online member with the fewest sessions. If that member is lost or has restarted,
-    all unfinished and later jobs fail with a `HandlerError` whose ``lost`` is True: begin a new session then.
-    Jobs that are unfinished at the end of the block still run.
+    The first job chooses the online member with the fewest sessions. If that member is lost, has restarted or
+    cannot take a `LatestValue`, all unfinished and later jobs fail with a `HandlerError` whose ``lost`` is
+    True: begin a new session then. Jobs that are unfinished at the end of the block still run.
     """
 
     def __init__(self, sender: JobSender) -> None:
