@@ -163,7 +163,9 @@ class Worker(rml.Role):
     def adopt(self, caller, scale):
         if scale == 20 and self.failures < FAILURES.get(self.profile.name, 0):
             self.failures += 1
-            time.sleep(0 if self.failures == 1 else REPEAT_S)
+            for _ in range(0 if self.failures == 1 else REPEAT_S):
+                time.sleep(1)
+                rml.check_cancelled()
             raise MemoryError("no room for the model")
         self.scale = scale
 
@@ -219,8 +221,8 @@ def test_the_end_of_a_run_does_not_wait_for_a_repeated_offer(tmp_path):
     source = f"FAILURES, REPEAT_S = {{'b': 2}}, 10_000\n{FAILING_ADOPT}"
     shown, output = simulate(tmp_path, source, "ab")
     assert shown == [False, ["a 20"]]
-    assert output.count("b/worker has not taken a value") == 1
-    assert "has waited" not in output
+    assert output.count("ERROR") == 1  # only the first offer has ended
+    assert "WARNING" not in output
 
 
 def test_jobs_never_wait_behind_a_download_and_a_member_that_never_catches_up_still_works(tmp_path):

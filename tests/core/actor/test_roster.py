@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 
@@ -71,6 +72,10 @@ class World:
 
     def after(self, delay_s, step):
         self.timers.append((delay_s, step))
+        return partial(self.timers.remove, (delay_s, step))
+
+    def soon(self, step):
+        self.after(0, step)
 
     def ask_identity(self, member, take):
         self.questions.append((member, take))
@@ -256,6 +261,16 @@ def test_an_answer_from_before_the_news_of_a_loss_admits_nobody():
     world.lose(A)
     world.confirm()
     assert (world.roster.members[A].presence, world.pool.standings) == (Presence.LOST, {})
+
+
+def test_a_closed_roster_leaves_no_timer_behind():
+    world = World(A, B)
+    world.publish()
+    world.deliver(A, fails=True)
+    world.lose(B)
+    assert len(world.timers) == 2
+    world.roster.close()
+    assert world.timers == []
 
 
 def test_the_invariants_notice_a_member_that_has_failed_but_gets_jobs():

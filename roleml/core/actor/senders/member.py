@@ -112,7 +112,7 @@ class Copy:
     """A member's copy of one `LatestValue`."""
 
     state: Uptake = Uptake.ABSENT
-    #: that of a lost member stays, since it may only be cut off
+    #: it stays while the member is lost, which may only be cut off
     delivery: Delivery | None = None
     #: the last version that was taken, and the role object that has taken it
     version: int = 0

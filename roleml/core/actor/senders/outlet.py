@@ -155,12 +155,13 @@ class Outlet:
         probe = self.probe(member)
         self.when_done(probe, lambda: take(identity_in(probe) if confirms(probe, member) else None))
 
-    def after(self, delay_s: float, step: Callable[[], None]) -> None:
-        """Let another thread take a step after a delay."""
-        if delay_s:
-            shared_clock().after(delay_s, step)
-        else:
-            shared_pool().submit(step)
+    def after(self, delay_s: float, step: Callable[[], None]) -> Callable[[], None]:
+        """Let another thread take a step after a delay. Return a function that cancels it."""
+        return shared_clock().after(delay_s, step)
+
+    def soon(self, step: Callable[[], None]) -> None:
+        """Let another thread take a step."""
+        shared_pool().submit(step)
 
     def outcome_of(self, task: Pending, process: str = "") -> Outcome:
         """Classify a task that is done, and was meant for a `process`. This may wait for its member."""

@@ -92,6 +92,8 @@ class Roster:
         #: those that were suspended within `RETURN_S`, unless they were unable to take a value
         self.departed: dict[RoleInstanceID, Member] = {}
         self._losses = 0
+        #: for each step of `after` that is still to come: the function that cancels it
+        self._timers: dict[object, Callable[[], None]] = {}
         self.is_closed = False
 
     # news from `Members`, in order; these methods do not block
@@ -131,6 +133,13 @@ class Roster:
         for wake in self.wakers:
             wake()
 
+    def close(self) -> None:
+        """Ask no more questions, since the role has ended. No timer keeps its values in memory."""
+        with self.lock:
+            self.is_closed = True
+            while self._timers:
+                self._timers.popitem()[1]()
+
     def reset_after_fork(self) -> None:
         renew_locks(self)
         self.changed = threading.Condition(self.lock)
@@ -147,12 +156,13 @@ class Roster:
 
         def take_step() -> None:
             with self.lock:
-                if self.is_closed:
+                if self._timers.pop(take_step, None) is None:
                     return
                 step()
             self._wake_senders()
 
-        self.outlet.after(delay_s, take_step)
+        if not self.is_closed:
+            self._timers[take_step] = self.outlet.after(delay_s, take_step)
 
     def rank(self, member: Member) -> None:
         """Tell the pools that a member's standing may have changed."""
@@ -250,7 +260,7 @@ class Roster:
 
     def _ask(self, member: Member, event: Event[Presence]) -> None:
         member.apply(event)
-        self.outlet.after(0, partial(self._send_question, member, member.events))
+        self.outlet.soon(partial(self._send_question, member, member.events))
         self.rank(member)
 
     def _suspend_and_ask_later(self, member: Member) -> None:

@@ -139,7 +139,7 @@ class ValueSender(Sender):
         member, outcome = delivery.member, self.outlet.outcome_of(task)
         if outcome is Outcome.ANSWERED and task.error is not None:
             error = at_caller(task.error) if isinstance(task.error, Exception) else task.error
-            text = "%s has not taken a value of %s, and gets no job until it does"
+            text = "%s has not taken a value of %s, and is offered the latest one again"
             with self.outlet.ctx.activate():
                 logger.error(text, member, self.title, exc_info=error)
         elif outcome is Outcome.LOST and not self.outlet.is_down(member):
