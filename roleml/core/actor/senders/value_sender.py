@@ -146,12 +146,11 @@ class ValueSender(Sender):
             with self.outlet.ctx.activate():
                 logger.warning("%s will send its value to %s again: %s", self.title, member, task.error)
         with self._lock:
-            if not delivery.is_open:
-                return
-            if outcome in (Outcome.DECLINED, Outcome.LOST):
-                self.recipients.record_refusal(delivery)
-            else:
-                self.recipients.record_answer(delivery, task)
+            if delivery.is_open:  # it may have been cancelled meanwhile
+                if outcome in (Outcome.DECLINED, Outcome.LOST):
+                    self.recipients.record_refusal(delivery)
+                else:
+                    self.recipients.record_answer(delivery, task)
         for pool in self._roster.pools:  # these jobs should not wait behind the next value
             pool.send_filled_slots()
 
