@@ -48,8 +48,6 @@ from roleml.shared.paths import exists
 from roleml.shared.text_files import check_encoding
 from roleml.shared.usage import CommandError, reading
 
-
-
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _DAY = f"({'|'.join(_DAYS)})"
 _TIME = r"((?:[01]\d|2[0-3]):[0-5]\d|24:00)"

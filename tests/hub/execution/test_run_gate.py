@@ -5,17 +5,19 @@ from __future__ import annotations
 import errno
 import threading
 from contextlib import contextmanager, nullcontext
+from functools import partial
 
 import pytest
 
 import roleml.essentials as rml
 from roleml.core.actor.checkpoints import CheckpointError
 from roleml.core.run_methods import RunEndedError
+from roleml.hub.execution import saved_value
 from roleml.hub.execution.error_causes import comes_from_full_disk
 from roleml.hub.execution.run_actor import RunActor
 from roleml.hub.execution.run_book import RunBook
 from roleml.hub.execution.run_gate import RunGate
-from tests.actors import DEADLINE_S, Actors, in_thread
+from tests.actors import DEADLINE_S, Actors, in_thread, wait_until
 
 
 class Runner(rml.Role, rml.Runnable):
@@ -130,53 +132,98 @@ class Model:
         self.steps = state_dict["steps"]
 
 
-class Learner(rml.Role, rml.Runnable):
+class Trainer(rml.Role, rml.Runnable):
     model = rml.Element(Model, default_constructor=Model)
-    policy = rml.LatestValue("worker", "adopt")
 
     def run(self):
         self.model().steps += 1
-        self.policy.publish({"origin": "run"})
+
+
+def test_a_returned_run_method_without_a_state_gets_its_model_back(tmp_path):
+    for _ in range(2):
+        trainer = Trainer()
+        actor = Actors().make("center", {"trainer": trainer}, cls=RunActor, checkpoint=tmp_path, resume=True)
+        book = RunBook(tmp_path, ["center"], ().__contains__)
+        book.open(lambda _: None)
+        gate = RunGate(actor, ["trainer"], tmp_path, book, lambda _: None)
+        try:
+            actor.start()
+            gate.open()
+            in_thread(partial(book.await_end, lambda _: None, is_elastic=False)).result(DEADLINE_S)
+            assert trainer.model().steps == 1
+        finally:
+            gate.close()
+            actor.leave(DEADLINE_S)
+
+
+class Learner(rml.Role, rml.Runnable):
+    needs_no_checkpoint = True
+    policy = rml.LatestValue("worker", "adopt")
+
+    def run(self):
+        self.policy.publish({"version": 0})
 
 
 class Worker(rml.Role):
-    origin = None
+    def __init__(self):
+        super().__init__()
+        self.versions = []
 
     @rml.Task(expand=True, concurrency=1)
-    def adopt(self, _, origin):
-        self.origin = origin
+    def adopt(self, _, version):
+        self.versions.append(version)
 
 
 @contextmanager
-def process(folder, before_admission=lambda _: None):
-    """Start a process of a live run, and yield its roles once the gate has dealt with their `run()`."""
-    learner, worker, has_ended = Learner(), Worker(), threading.Event()
+def learner_process(folder, early_version=None):
+    """Yield a learner that is past its gate, with its new worker and the gate. Then let its actor crash."""
+    learner, worker, actors = Learner(), Worker(), Actors()
     roles = {"learner": learner, "worker": worker}
-    options = {"checkpoint": folder, "resume": True, "relationships": {"worker": ["center/worker"]}}
-    actor = Actors().make("center", roles, cls=RunActor, **options)
+    actor = actors.make("center", roles, cls=RunActor, relationships={"worker": ["center/worker"]})
     book = RunBook(folder, ["center"], ().__contains__)
-    book.open(lambda _: None)
     gate = RunGate(actor, roles, folder, book, lambda _: None)
-    actor.when_returned(lambda *_: has_ended.set())
+    has_passed = threading.Event()
+    actor.when_returned(lambda *_: has_passed.set())
     try:
         actor.start()
-        before_admission(learner)
+        if early_version is not None:
+            learner.policy.publish({"version": early_version})
         gate.open()
-        assert has_ended.wait(DEADLINE_S)
+        book.open(lambda _: None)
+        in_thread(lambda: book.await_end(lambda _: None, is_elastic=False)).result(DEADLINE_S)
+        assert has_passed.wait(DEADLINE_S)
         assert learner.policy.flush(DEADLINE_S)
-        yield learner, worker
+        yield learner, worker, gate
     finally:
-        gate.close()
         actor.leave(DEADLINE_S)
 
 
-@pytest.mark.parametrize("origin", ["run", "handler"])
-def test_a_returned_run_leaves_its_model_and_its_value_unless_a_handler_has_a_newer_one(tmp_path, origin):
-    def publish_in_handler(learner):
-        if origin == "handler":
-            learner.policy.publish({"origin": origin})
+@pytest.mark.parametrize(("end", "restored"), [("crash", []), ("later crash", [3]), ("stop", [3])])
+def test_a_restarted_role_never_publishes_a_value_that_a_handler_has_replaced(
+    tmp_path, monkeypatch, end, restored
+):
+    monkeypatch.setattr(saved_value, "QUIET_S", 0.01 if end == "later crash" else 10 * DEADLINE_S)
+    with learner_process(tmp_path) as (learner, worker, gate):
+        assert worker.versions == [0]
+        learner.policy.publish({"version": 3})
+        if end == "later crash":
+            wait_until(lambda: list(tmp_path.glob("center.*.value")))
+        elif end == "stop":
+            gate.close()
+    with learner_process(tmp_path) as (_, worker, _):
+        assert worker.versions == restored
+    gate.close()
 
-    with process(tmp_path):
+
+def test_the_value_of_a_returned_run_outlasts_several_restarts(tmp_path):
+    for _ in range(3):
+        with learner_process(tmp_path) as (_, worker, _):
+            assert worker.versions == [0]
+
+
+def test_the_value_of_a_returned_run_does_not_replace_one_that_a_handler_has_just_published(tmp_path):
+    with learner_process(tmp_path):
         pass
-    with process(tmp_path, publish_in_handler) as (learner, worker):
-        assert (learner.model().steps, worker.origin) == (1, origin)
+    for early_version in (3, None):
+        with learner_process(tmp_path, early_version) as (_, worker, _):
+            assert worker.versions == [3]
