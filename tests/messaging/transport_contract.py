@@ -292,6 +292,22 @@ class TransportContract(_Connecting):
         a.send("b/role.work", kind=Kind.TASK)
         assert a.inbox.back.get(timeout=DEADLINE_S)[1] is Absence.NOT_BOUND
 
+    def test_3_an_endpoint_that_had_many_unanswered_tasks_can_be_opened_again(self, connect: Connect) -> None:
+        a, b = connect("a"), connect("b")
+        for life in range(3):
+            b.transport.bind("role", [], ["work"])
+            b.transport.open("role")
+            ids = [f"{life}-{number}" for number in range(20)]  # more than RabbitMQ sends ahead at first
+            for each in ids:
+                a.send("b/role.work", kind=Kind.TASK, id=each)
+            assert [b.inbox.next()[0].id for _ in ids] == ids
+            for each in ids:
+                b.transport.send(
+                    [Envelope(Kind.RESULT, each, ("b", "role"), ("a", "me"), "work", answer=Answer.VALUE)],
+                    codec.encode(None),
+                )
+            b.transport.unbind("role")
+
     def test_7_unanswered_tasks_are_redelivered_in_order_if_the_transport_keeps_tasks(
         self, connect: Connect
     ) -> None:

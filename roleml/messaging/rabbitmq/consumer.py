@@ -454,7 +454,7 @@ class Consumer:
         take = self._prepare(queue, tag, has_window=has_window, schedule=partial(self._admit_more_tasks, tag))
         declared = yield partial(admin.queue_declare, queue, passive=True)
         self._inbound.tasks.expect(tag, declared.method.message_count, is_open=True)
-        yield from consume(self._channel, queue, take, consumer_tag=tag)
+        yield from consume(self._channel, queue, take, consumer_tag=self._consumers.current_tag(tag))
 
     def _queue_and_tag(self, name: str, kind: Kind) -> tuple[str, str]:
         tag = topology.labelled_tag(topology.consumer_tag(self._name, name, kind), self._connection.label)

@@ -48,6 +48,9 @@ class Consumers:
         self._prefetch = 0
         #: by the tag of a queue's first consumer, which identifies the queue
         self._consumers: dict[str, _Consumer] = {}
+        #: The first tags whose consumers a resize has replaced. pika reserves a tag that is cancelled without
+        #: waiting, so a later consumer of that queue needs another.
+        self._reserved_tags: set[str] = set()
 
     def prepare(
         self,
@@ -62,10 +65,19 @@ class Consumers:
         """Set the limit for the channel's next consumer, and return the callback that it must use.
 
         This takes a round trip, beside which other channels can work. An exclusive consumer has no window.
+        Unless the queue is new to this channel, the consumer must also use the tag from `current_tag`.
         """
         self._set_prefetch(self._line.first_window if has_window else self._widest)
         consumer = self._consumers[tag] = _Consumer(queue, tag)
-        return self._through_window(consumer, take, schedule, may_shrink=may_shrink) if has_window else take
+        if not has_window:
+            return take
+        if tag in self._reserved_tags:
+            consumer.tag = _successor_of(tag)
+        return self._through_window(tag, consumer, take, schedule, may_shrink=may_shrink)
+
+    def current_tag(self, tag: str) -> str:
+        """Return the tag by which the broker knows the consumer of the queue that `tag` identifies."""
+        return self._consumers[tag].tag
 
     def cancel(self, tag: str) -> Steps:
         """Stop consuming a queue."""
@@ -85,10 +97,8 @@ class Consumers:
         self._channel.basic_qos(prefetch_count=self._prefetch, callback=callback)
 
     def _through_window(
-        self, consumer: _Consumer, take: Take, schedule: Schedule | None, *, may_shrink: bool
+        self, tag: str, consumer: _Consumer, take: Take, schedule: Schedule | None, *, may_shrink: bool
     ) -> Take:
-        tag = consumer.tag
-
         def replace_consumer(prefetch: int | None, _: pika.channel.Channel) -> Steps:
             if not self._channel.is_open or self._consumers.get(tag) is not consumer:
                 return
@@ -99,7 +109,8 @@ class Consumers:
             else:  # without a pause, in which another process could take the inbox
                 self._set_prefetch(prefetch or self._widest)
                 self._channel.basic_cancel(consumer.tag)
-            consumer.tag = f"{uuid.uuid4().hex[:8]}+{tag}".encode()[:255].decode(errors="ignore")
+                self._reserved_tags.add(tag)
+            consumer.tag = _successor_of(tag)
             window.restart(consumer.tag, prefetch)
             yield from consume(self._channel, consumer.queue, window.take, consumer_tag=consumer.tag)
 
@@ -115,9 +126,15 @@ class Consumers:
                 self._operations.start_over(error)
 
         window = Window(self._prefetch, tag, take, resize, self._acks, self._line, may_shrink=may_shrink)
+        window.restart(consumer.tag, self._prefetch)
         return window.take
 
     def _set_prefetch(self, count: int) -> None:
         if count != self._prefetch:
             self._prefetch = count
             self._channel.basic_qos(prefetch_count=count)  # pika holds later operations until the answer
+
+
+def _successor_of(tag: str) -> str:
+    """Return a new tag for a later consumer of the queue that `tag` identifies."""
+    return f"{uuid.uuid4().hex[:8]}+{tag}".encode()[:255].decode(errors="ignore")
