@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager
 from contextvars import ContextVar, Token
+from dataclasses import dataclass
 from functools import lru_cache
 from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, TypedDict
@@ -467,7 +468,8 @@ ambient_context: ContextVar[Context | None] = ContextVar("roleml_context", defau
 _system_random = random.SystemRandom()
 
 
-class Context(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Context:
     """The objects and settings that the roles of one actor share, available as `self.ctx`."""
 
     start_time: float
@@ -594,6 +596,12 @@ class Context(NamedTuple):
     def is_activated(self) -> bool:
         """True within a block of `activate`."""
         return ambient_context.get() is self
+
+
+def change_seed(context: Context, seed: int, *, seeded: bool) -> None:
+    """Change the seed of a context for a deployment. All parts and threads of its actor hold this object."""
+    object.__setattr__(context, "seed", seed)
+    object.__setattr__(context, "seeded", seeded)
 
 
 class _Activation(AbstractContextManager[Context]):

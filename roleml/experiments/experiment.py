@@ -58,12 +58,12 @@ from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_
 from roleml.library.data.common.options import STORED_DECISIONS
 from roleml.library.declarations import declared
 from roleml.library.models.footprint import Footprint
-from roleml.runs.defaults import with_run_seed, with_shared_seeds
 from roleml.runs.folder import IN_RUN
 from roleml.runs.notes import Line, RunNotes
 from roleml.runs.settings import SettingError, replaced, with_settings
 from roleml.runs.settings import settings as settings_in
 from roleml.shared.collections.nested import value_at
+from roleml.shared.default_arguments import with_run_seed, with_shared_seeds
 from roleml.shared.importing import importing_from
 
 if TYPE_CHECKING:

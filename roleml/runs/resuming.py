@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from roleml.core.actor.role_settings import SCHEDULED
 from roleml.library.frameworks.scikit_learn.options import FOR_ALL_ROUNDS, UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.metrics import mode_of
@@ -28,8 +29,6 @@ from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
 NOTE = "settings.json"
-#: the options that may be lists with a value for each round
-_SCHEDULED = ("lr", "epochs", "num_epochs")
 #: the options that may be data in the user's program, such as arrays
 _DATA_OPTIONS = ("data", "validation", "test")
 _COMMANDS = ("experiment", "commands")
@@ -244,7 +243,7 @@ def _has_guessed_mode(settings: Any, names: Sequence[str], stored_mode: Any) -> 
 
 def is_longer_schedule(name: str, old: Any, new: Any) -> bool:
     """Return True if a setting has a value for each round, and its new schedule begins with these."""
-    if name not in _SCHEDULED or not isinstance(old, list):
+    if name not in SCHEDULED or not isinstance(old, list):
         return False
     if is_on_demand(new) and not needs_function(new):
         new = list(map(Schedule(new), range(len(old))))

@@ -14,7 +14,7 @@ import sys
 import threading
 import types
 import typing
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NoReturn
 
 from roleml.shared.errors import RoleMLError
@@ -78,13 +78,14 @@ class RuntimeCLI(Runnable):
         *,
         replaceable: bool = False,
         essential: bool | Callable[[BaseException], bool] = False,
+        negatable: Collection[str] = (),
     ) -> argparse.ArgumentParser:
         """Make ``func`` a command, and return its parser, for help texts and further arguments.
 
         With ``expand_arguments`` the parser has an argument for each parameter of ``func``, which is called
         with their values. Parameters without a default are positional, the others are ``--name``. Values are
         converted to the annotated type; ``bool`` with a default is a flag that yields the opposite of the
-        default.
+        default. The ``negatable`` parameters get two flags instead: ``--name`` and ``--no-name``.
 
         Otherwise ``func`` is called with the namespace of the parser, and the list of unknown words.
 
@@ -110,7 +111,7 @@ class RuntimeCLI(Runnable):
         if expand_arguments:
             parameters = _parameters(func)
             for parameter in parameters:
-                _add_argument(parser, parameter)
+                _add_argument(parser, parameter, is_negatable=parameter.name in negatable)
 
             def run(namespace: argparse.Namespace, words: list[str]) -> Any:
                 if words:
@@ -333,13 +334,19 @@ def _parameters(func: Callable[..., Any]) -> Sequence[inspect.Parameter]:
     return [each for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
 
 
-def _add_argument(parser: argparse.ArgumentParser, parameter: inspect.Parameter) -> None:
+def _add_argument(
+    parser: argparse.ArgumentParser, parameter: inspect.Parameter, *, is_negatable: bool
+) -> None:
     kind = _type_of(parameter.annotation)
     named = parameter.kind is parameter.KEYWORD_ONLY
     if parameter.default is _NOTHING and not named:
         parser.add_argument(parameter.name, type=kind)
     elif parameter.default is _NOTHING:
         parser.add_argument(f"--{parameter.name}", type=kind, required=True)
+    elif is_negatable:
+        parser.add_argument(
+            f"--{parameter.name}", action=argparse.BooleanOptionalAction, default=parameter.default
+        )
     elif isinstance(parameter.default, bool):
         action = "store_false" if parameter.default else "store_true"
         parser.add_argument(f"--{parameter.name}", action=action, default=parameter.default)

@@ -122,7 +122,7 @@ class Lab:
         return console.text[start:]
 
     def follow_advice(self, output: str) -> None:
-        (command,) = set(re.findall(r"WARNING .* use '(configure [^']+)'", output))
+        (command,) = set(re.findall(r"use '(configure [^']+)'", output))
         assert "use 'configure" not in self.type(command)
 
     def fit(self) -> int:
@@ -182,16 +182,14 @@ def test_three_experiments_in_turn_end_like_those_on_fresh_actors(
     lab.write_code(factor=22)
     lab.boot("board2")
     assert "board1, board3, server; another on board2" in lab.programs["conductor"].line_with("app differs")
-    output = lab.type(f"configure {lab.write_run(rate=2)}")
-    assert "module app was edited, but its old code still runs on board1, board3, server" in output
-    lab.follow_advice(output)
+    assert "WARNING" not in lab.type(f"configure {lab.write_run(rate=2)}")
     assert lab.fit() == second
 
     # The power fails in the middle of further rounds, whose tasks stay at the broker.
     lab.begin_held_fit()
     lab.boot("conductor", *ACTORS)
-    output = lab.type(f"configure {lab.write_run(rate=3)}")
-    assert "server/server continues from its checkpoint" in output
+    output = lab.type(f"configure {lab.write_run(rate=3)}", "To start afresh")
+    assert "server/server was saved with other settings: options.rate was 2, and is 3" in output
     lab.follow_advice(output)
     lab.release()
     assert lab.fit() == third
@@ -214,6 +212,17 @@ def test_fresh_also_drops_the_stored_tasks_of_the_old_run(
     lab.programs["server"].line_with("fit has ended")
     assert lab.programs["server"].text.count("(server) is READY") == 1
     assert (lab.folder / "server/weights").read_text().split() == [str(weight)] * 2
+
+
+@pytest.mark.long
+def test_boards_with_different_code_get_no_role(tmp_path: Path, broker_url: str, stack: ExitStack) -> None:
+    lab = Lab(tmp_path, broker_url, stack)
+    lab.write_code(factor=1)
+    lab.write_code(factor=22, names=("board2",))
+    lab.boot("conductor", *ACTORS)
+    output = lab.type(f"configure {lab.write_run(rate=1)}", "Earlier steps are not undone")
+    assert "module app differs: one version is on board1, board3, server; another on board2" in output
+    assert output.rstrip().endswith("nothing")
 
 
 @pytest.mark.long

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from roleml.runs.defaults import with_defaults, with_run_seed, with_shared_seeds
+from roleml.runs.defaults import with_defaults
+from roleml.shared.default_arguments import with_run_seed, with_shared_seeds
 
 
 class Base:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import json
 import logging
 import math
 import os
@@ -23,6 +24,7 @@ from roleml.core.actor import rng_state
 from roleml.core.actor.checkpoint_file import FORMAT, read_frame, write_frame
 from roleml.core.actor.elements import ElementInstance
 from roleml.core.actor.idempotency import Idempotency, TaskName
+from roleml.core.actor.role_settings import PRESET, describe_changes
 from roleml.core.actor.unsaved import Unsaved, warn_of_unsaved_handlers
 from roleml.core.logs import warn_once
 from roleml.core.role.types import Stateful
@@ -91,6 +93,12 @@ class Checkpoints:
             )
         self.path = None if folder is None else Path(folder) / f"{actor}{SUFFIX}"
         self.resumes = resume
+        #: False if a simulation or a hub's run has compared the settings of all its actors instead
+        self.compares_settings = True
+        #: the checksum of the Conductor's file, which is saved with each role
+        self.deployment: str | None = None
+        #: the settings of each role that was built from a configuration, as JSON
+        self._settings: dict[str, str] = {}
         self._actor = actor
         self._roles = roles
         self._elements = elements
@@ -157,6 +165,28 @@ class Checkpoints:
         renew_locks(self)
         self._once.reset_after_fork()
         self._belongs_to_parent = is_copy
+
+    def changed_settings(self, name: str, settings: Mapping[str, Any], workdir: str) -> list[str]:
+        """Describe the settings that keep a role from continuing from its checkpoint: see `describe_changes`.
+
+        If `settings` lack the key `PRESET`, the presets are not compared. A checkpoint of 1.x has no
+        settings, and fits any.
+        """
+        saved = json.loads(self._waiting.get(name, {}).get("settings") or "{}")
+        return describe_changes(saved, {PRESET: saved[PRESET], **settings}, workdir) if saved else []
+
+    def set_settings(self, name: str, settings: Mapping[str, Any], workdir: str) -> None:
+        """Save these settings with the role that is about to be added.
+
+        Raises:
+            CheckpointError: the role would continue from a checkpoint with other settings.
+        """
+        if changes := self.changed_settings(name, settings, workdir):
+            raise CheckpointError(
+                f"role {name!r} was saved in {self.path} with other settings: {'; '.join(changes)}. Restore "
+                "these settings to resume. To start again, delete the file, or choose another folder"
+            )
+        self._settings[name] = json.dumps(settings)
 
     def restore(self, name: str) -> bool:
         """Restore the state of a role that is about to start, and of its elements. False if none is saved.
@@ -247,6 +277,7 @@ class Checkpoints:
         """Forget the state and the results of a role that was removed, also in the file."""
         self._once.forget(name)
         self._waiting.pop(name, None)
+        self._settings.pop(name, None)
         if self._belongs_to_parent:
             return
         with self._lock:
@@ -336,7 +367,8 @@ class Checkpoints:
                 part["state"] = role.state_dict()
         if not any(part.values()) and "state" not in part:
             return number, {}
-        return number, {**part, "rounds": role.configured_rounds}
+        origin = {"settings": self._settings.get(name), "deployment": self.deployment}
+        return number, {**part, **origin, "rounds": role.configured_rounds}
 
     def _other_parts(self, path: Path, parts: Mapping[str, Any]) -> dict[str, Any]:
         """Return the data of all other roles in the last checkpoint."""

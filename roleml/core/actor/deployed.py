@@ -6,9 +6,28 @@ import hashlib
 from collections.abc import Iterable, Mapping
 from datetime import date
 from functools import partial
-from typing import TypedDict
+from itertools import product
+from typing import Any, NamedTuple, TypedDict
 
 from roleml.core.context import Relationships, RoleInstanceID
+from roleml.shared.default_arguments import with_run_seed
+
+
+class Step(NamedTuple):
+    """One call of a native role within its task `deploy`."""
+
+    #: the name for messages, such as "roles 'trainer'"
+    name: str
+    channel: str
+    args: Mapping[str, Any]
+
+
+class RunSeed(TypedDict):
+    """The seed of a deployed file."""
+
+    value: int
+    #: the classes and functions that have their own seed anywhere in the file: see `with_shared_seeds`
+    seeded_definitions: list[Any]
 
 
 class DeploymentState(TypedDict):
@@ -20,12 +39,31 @@ class DeploymentState(TypedDict):
     own: list[str]
     #: the `fingerprint` of each role that a manager has assigned
     fingerprints: dict[str, str]
-    #: the names under which a new role would continue from the checkpoint
-    saved: list[str]
+    #: the roles that a manager has assigned, and that have ended since
+    ended: list[str]
+    #: by the name under which a new role would continue from the checkpoint: the `checksum` at its saving
+    saved: dict[str, str | None]
+    #: the checksum of the file that is deployed to this process
+    checksum: str | None
+    #: the seed that is deployed to this process
+    seed: int | None
+    #: the name of the step at which the last `deploy` has failed
+    failed_step: str | None
     #: True if this process has received a part of its deployment from the caller
     is_deployed: bool
     #: by relationship and `actor/role`: True if the caller has added that member
     members: dict[str, dict[str, bool]]
+    #: the relationship and `actor/role` of each member that the deploying manager has removed
+    removed: list[tuple[str, str]]
+
+
+def with_seed(name: str, spec: Any, seed: RunSeed | None) -> Any:
+    """Return the configuration of the role `name`, in which objects follow the seed as in a simulation."""
+    if seed is None or not seed["value"]:
+        return spec
+    others = [{"type": each, "options": {"seed": 0}} for each in seed["seeded_definitions"]]
+    config = {"roles": {"": {name: spec}}, "others": others}
+    return with_run_seed(config, seed["value"])["roles"][""][name]
 
 
 def fingerprint(spec: object) -> str:
@@ -50,15 +88,21 @@ class Deployed:
         self._me = me
         self._relationships = relationships
         self.roles: list[str] = []
-        #: the last fingerprint of each name in `roles`
+        #: the last fingerprint of each assigned role, also of those that have ended
         self.fingerprints: dict[str, str] = {}
         #: the managers that have sent contacts, relationships or roles
         self.managers: set[RoleInstanceID] = set()
+        #: the manager that has called `deploy`
+        self.deployer: RoleInstanceID | None = None
+        self.seed: RunSeed | None = None
+        self.failed_step: str | None = None
+        #: the relationship and member of each removal by the `deployer`
+        self.removed: set[tuple[str, RoleInstanceID]] = set()
         #: who changed a relationship, and how to undo it; guarded by the lock of the relationships
         self._changes: list[tuple[RoleInstanceID, partial[None]]] = []
 
     def __bool__(self) -> bool:
-        return bool(self.roles or self._changes)
+        return bool(self.roles or self._changes or self.deployer)
 
     def add_members(self, caller: RoleInstanceID, name: str, members: Iterable[RoleInstanceID]) -> None:
         """Add members to a relationship, and remember those that are new."""
@@ -67,6 +111,8 @@ class Deployed:
         with self._relationships:
             known = self._relationships.optional_members(name)
             self._relationships.add_to_relationship(name, *members)
+            if self.removed:
+                self.removed -= set(product(self._relationships.names_of(name), members))
             if new := [member for member in members if member not in known]:
                 undo = partial(self._relationships.remove_from_relationship, name, *new)
                 self._changes.append((caller, undo))
@@ -100,7 +146,16 @@ class Deployed:
             if not known:
                 self._changes.append((caller, partial(self._relationships.unlink_relationship, alias)))
 
-    def undo_relationships(self, caller: RoleInstanceID) -> None:
+    def end(self, caller: RoleInstanceID) -> None:
+        """Forget the deployment, whose roles have ended, and undo its relationships."""
+        self._undo_relationships(caller)
+        self.roles.clear()
+        self.fingerprints.clear()
+        self.managers.clear()
+        self.removed.clear()
+        self.deployer = self.seed = self.failed_step = None
+
+    def _undo_relationships(self, caller: RoleInstanceID) -> None:
         """Undo the changes of relationships, the latest first.
 
         Those that a role of this actor made stay, such as the registrations of clients, unless `caller` made

@@ -12,7 +12,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
-from roleml.core.actor.actor import Actor, BaseActor
+from roleml.core.actor.actor import Actor, BaseActor, checkpoints_of
 from roleml.core.actor.checkpoints import CheckpointError
 from roleml.core.actor.starting import WAIT_KEY, listeners_by_actor, with_listeners
 from roleml.core.builders.components import (
@@ -60,6 +60,9 @@ class BaseActorBuilder[ActorType: BaseActor](ABC):
 
     #: the keys that a configuration may have
     spec: ClassVar[Record] = ACTOR
+
+    #: whether a role refuses a checkpoint that was saved with other settings
+    _compares_settings = True
 
     log_file_path: str | None = None  # a file writes '' instead
 
@@ -180,6 +183,7 @@ class BaseActorBuilder[ActorType: BaseActor](ABC):
             self._build_roles()
             actor = self.artifacts.actor = self._create_actor(ctx, self.handshakes)
             try:
+                checkpoints_of(actor).compares_settings = self._compares_settings
                 if self.wait_for_members_s is not None:
                     actor.wait_for_members(self.wait_for_members_s, self._others_to_wait_for(Problems()))
                 self._setup(actor)
@@ -412,6 +416,15 @@ class ActorBuilder(BaseActorBuilder[Actor]):
         if text and "/" not in text:
             return RoleInstanceID(check_name("actor", text), "actor")
         return super()._parse_instance_name(text, own_name)
+
+
+class RunActorBuilder(ActorBuilder):
+    """Builder for an actor of a simulation or a hub's run, which has compared all settings before a resume.
+
+    Such a run generates its roles, so their settings may differ although the user has changed nothing.
+    """
+
+    _compares_settings = False
 
 
 def with_all_listeners(configs: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:

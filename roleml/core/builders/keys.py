@@ -132,6 +132,7 @@ RoleSpec = TypedDict(
                 "who may call the role's services and tasks: patterns of actor names ('client.*') or of "
                 "roles ('server/coordinator'); this actor and its managers always may; the default is "
                 "everyone",
+                if_empty="'callers' is empty; write [] to admit nobody, or remove the key to admit everybody",
             ),
         ],
     },

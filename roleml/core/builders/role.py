@@ -10,7 +10,8 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
-from roleml.core.actor.actor import BaseActor
+from roleml.core.actor.actor import BaseActor, checkpoints_of
+from roleml.core.actor.role_settings import settings_of
 from roleml.core.builders.arguments import check_arguments
 from roleml.core.builders.element import parse_element_impl
 from roleml.core.builders.errors import (
@@ -141,9 +142,6 @@ class RoleBuilder:
         self.impl_paths: dict[str, KeyPath] = {}
         #: options whose values do not have the declared type, but may work; `build` logs them
         self.warnings = Problems(marks)
-        if "callers" in given and self.callers is None:
-            text = "an empty 'callers' lets everybody call; write [] for nobody, or remove the key"
-            self.warnings.add((*self._path, "callers"), text)
         self._cls: type[Role] | None = None
 
     @property
@@ -220,12 +218,16 @@ class RoleBuilder:
 
         Raises:
             RuntimeError: the role was not built yet.
+            CheckpointError: the actor resumes from a checkpoint that has this role with other settings.
             Exception: any error of implementing an element or starting the role.
         """
         if self.role is None:
             raise RuntimeError(
                 f"role {self.name!r} cannot be installed before it is built: call build() first"
             )
+        if actor.keeps_checkpoints and checkpoints_of(actor).compares_settings:
+            settings = self._settings(type(self.role), actor.ctx.seed if actor.ctx.seeded else None)
+            checkpoints_of(actor).set_settings(self.name, settings, actor.ctx.workdir)
         restricted = {} if self.callers is None else {"callers": self.callers}
         actor.add_role(self.name, self.role, **restricted)
         try:
@@ -238,6 +240,14 @@ class RoleBuilder:
             if self.name in actor.roles:  # a role that failed to start is already removed
                 actor.stop_role(self.name)
             raise
+
+    def _settings(self, cls: type[Role], seed: int | None) -> dict[str, Any]:
+        """Return the settings that a checkpoint stores with the role."""
+        spec = {"class": self.config.cls, "options": self.config.options, "impl": self.config.impl}
+        elements = self._element_specs(cls, Problems())
+        own = (*self._path, "impl")
+        preset = {name: element for name, (element, path) in elements.items() if path[:-1] != own}
+        return settings_of(spec, seed, preset)
 
     @classmethod
     def update_element_preset(

@@ -395,6 +395,8 @@ class Field:
     ignored: bool = False
     #: the declaration, with the help group and other facts; a key without one has the default facts
     option: Option = _UNDECLARED
+    #: the error for this key without a value; by default, an empty key means its default
+    if_empty: str | None = None
 
     def initial(self) -> Any:
         """Return the value for a configuration without this key: the default, or a new empty collection."""
@@ -405,7 +407,8 @@ class Field:
     def schema(self) -> JSON:
         value = self.kind.schema()
         # an optional key may be empty, which means its default
-        described: JSON = value if self.required or not value else {"anyOf": [value, {"type": "null"}]}
+        needs_value = self.required or self.if_empty is not None
+        described: JSON = value if needs_value or not value else {"anyOf": [value, {"type": "null"}]}
         described = {**described, "description": self.description}
         if self.default is not None:
             described["default"] = self.default
@@ -469,6 +472,8 @@ class Record(_Simple):
             if key in self.fields:
                 if item is not None or self.fields[key].required:
                     self.fields[key].kind.check(item, (*path, key), problems)
+                elif text := self.fields[key].if_empty:
+                    problems.add((*path, key), text, WrongTypeError)
             else:
                 hint = did_you_mean(str(key), self.fields, list_all_up_to=20)
                 problems.add((*path, key), f"unknown key {key!r} of {self.what}{hint}", UnknownKeyError)

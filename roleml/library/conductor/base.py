@@ -4,41 +4,47 @@ from __future__ import annotations
 
 import argparse
 import hashlib
+import random
 import signal
 import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from roleml.core.actor import rng_state
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.builders.errors import ConfigError, Problems
 from roleml.core.context import ActorProfile, RoleInstanceID
 from roleml.core.role.base import MAX_KEY_BYTES, Role
 from roleml.core.role.channels import MemberChange, MemberHandler
 from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, HandlerError, RoleInteractionError
-from roleml.core.role.types import TaskInvocation
-from roleml.library.conductor.deployment import AbsentError, Deployment, DeploymentError
+from roleml.core.role.naming import to_standardized_name
+from roleml.core.role.types import Args, Message, Payloads, TaskInvocation
+from roleml.library.conductor.changes import CHANGING_CHANNELS
+from roleml.library.conductor.deployment import AbsentError, Deployment, DeploymentError, seed_of
 from roleml.library.conductor.expansion import (
     expand,
     needs_expansion,
     reject_member_patterns,
-    warn_of_roles_in_profiles,
+    reject_roles_in_profiles,
+    reject_unknown_actors,
 )
 from roleml.library.conductor.helpers import is_random
 from roleml.library.conductor.leftovers import Leftovers
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
 from roleml.shared.added import Added
 from roleml.shared.cli import CommandLineError, RuntimeCLI, in_notebook
-from roleml.shared.collections.nested import value_at
 from roleml.shared.interfaces import Runnable
 from roleml.shared.paths import exists
 from roleml.shared.printable import encodable, printable
 from roleml.shared.signals import signal_own_process
 
 if TYPE_CHECKING:
+    from roleml.core.actor.actor import BaseActor
     from roleml.shared.yaml_files import Marks
 
 #: The relationship that lists the native roles of all actors that the Conductor has deployed to.
@@ -65,7 +71,8 @@ class Conductor(Role, Runnable):
                 return self.call_task("coordinator", "run", args={"num_rounds": num_rounds}).result()
 
     If the process of an actor ends and is started again, the Conductor deploys its roles and relationships
-    again. If the Conductor itself was restarted, the command ``attach`` takes over the running deployment.
+    again, with the changes that it has made since. If the Conductor itself was restarted, the command
+    ``attach`` takes over the running deployment.
 
     Args:
         name: the text of the prompt.
@@ -82,7 +89,7 @@ class Conductor(Role, Runnable):
     await_restart: Added[Callable[[str], bool] | None] = Added(None)
     """In a simulation, waits for a crashed actor. Returns False if it will not continue from a checkpoint."""
     checks_actors = Added(True)
-    """True if `deploy` warns of old code, checkpoints and an unused seed. False in a simulation or a hub."""
+    """True if `deploy` seeds the actors, and checks their code and checkpoints. False in a simulation."""
 
     def __init__(self, name: str = "RoleML", *, commands: Sequence[str] = ()) -> None:
         super().__init__()
@@ -107,7 +114,13 @@ class Conductor(Role, Runnable):
         #: whether `run` reads commands from the standard input; otherwise, use `cli.execute`
         self.takes_input = not commands
         self.cli.on_eof = self._leave
-        self.cli.add_command("configure", self.configure, expand_arguments=True, essential=self.__is_blocking)
+        self.cli.add_command(
+            "configure",
+            self.configure,
+            expand_arguments=True,
+            essential=self.__is_blocking,
+            negatable=["reload"],
+        )
         self.cli.add_command("attach", self.__attach, expand_arguments=True, replaceable=True)
         call = self.cli.add_command("call", self._call_task, replaceable=True)
         call.add_argument("target", help="a relationship, or actor/role")
@@ -140,7 +153,7 @@ class Conductor(Role, Runnable):
         self.ctx.relationships.add_to_relationship("manager", self.id)
 
     def configure(
-        self, config_file: str, path: str | None = None, *, reload: bool = False, fresh: bool = False
+        self, config_file: str, path: str | None = None, *, reload: bool = True, fresh: bool = False
     ) -> RunSpec:
         """Deploy the configuration in a file.
 
@@ -148,14 +161,16 @@ class Conductor(Role, Runnable):
         is written to ``run-<time>.yaml`` in the folder ``path``, by default beside the template: deploying
         that file again does the same. What was deployed is returned.
 
-        With ``reload``, the actors import edited modules again. With ``fresh``, no role continues from the
-        checkpoint or the stored tasks of a restarted actor.
+        With ``reload``, the actors import edited modules again. The roles of a restarted actor continue from
+        their checkpoints, and its stored tasks run only if this same file has saved those. With ``fresh``,
+        both are deleted.
 
         Raises:
             FileNotFoundError, YAMLError: see `roleml.shared.yaml_files.load_yaml`.
-            ConfigError: all that is wrong with the configuration, and where. A ValueError.
+            ConfigError: all that is wrong with the configuration, and where, also a checkpoint with other
+                settings; nothing was changed. A ValueError.
             AbsentError: not all actors are there; nothing was changed.
-            DeploymentError: a step failed; the error says what was done before.
+            DeploymentError: the actors' code differs, or a step failed; the error says what was done before.
         """
         self.__has_changed_actors = False
         config, marks = self.__load(config_file)
@@ -185,11 +200,25 @@ class Conductor(Role, Runnable):
         """Validate a configuration. Return it if it is fixed, and else its expansion."""
         if not (isinstance(config, Mapping) and config.get("fixed") is True):
             validate_run_spec_template(config, marks)
-            if Conductor.checks_actors.of(self):
-                warn_of_roles_in_profiles(config)  # the expansion drops them
-            config = expand(config, self.profile.name)
+            self.__reject_lost_parts(config)  # the expansion would drop them
+            config = self.__expand_with_seed(config)
         validate_run_spec(config, marks, conductor=self.profile.name)
         return cast("RunSpec", config)
+
+    def __reject_lost_parts(self, config: Mapping[str, Any]) -> None:
+        """Raise ConfigError for the parts of a configuration that no actor would get."""
+        if Conductor.checks_actors.of(self):
+            reject_roles_in_profiles(config)
+            reject_unknown_actors(config, self.profile.name)
+
+    def __expand_with_seed(self, template: Mapping[str, Any]) -> RunSpec:
+        """Expand a template. If it has a seed, its random values are those of a simulation."""
+        seed = seed_of(template) if Conductor.checks_actors.of(self) else None
+        if seed is None:
+            return expand(template, self.profile.name)
+        with rng_state.seeded(""):  # this restores the generators
+            random.seed(seed)
+            return expand(template, self.profile.name)
 
     def __deploy_with(self, spec: RunSpec, leftovers: Leftovers, *, is_attaching: bool) -> RunSpec:
         self.__leftovers, self.__is_attaching = leftovers, is_attaching
@@ -267,18 +296,107 @@ class Conductor(Role, Runnable):
         key = command if number == 1 else f"{command} ({number})"
         return key if len(key.encode()) <= MAX_KEY_BYTES else hashlib.sha256(key.encode()).hexdigest()
 
-    def call_task(self, *arguments: Any, **options: Any) -> TaskInvocation:
-        """Do the same as `Role.call_task`. If the actor is stopped during the command, cancel the task."""
-        task = super().call_task(*arguments, **options)
+    def call(
+        self,
+        target: str | RoleInstanceID,
+        channel_name: str,
+        args: Args | None = None,
+        payloads: Payloads | None = None,
+        *,
+        message: Message | None = None,
+    ) -> Any:
+        """Do the same as `Role.call`.
+
+        A change through a native role is repeated after its actor's restart.
+        """
+        value = super().call(target, channel_name, args, payloads, message=message)
+        self.__record(self.__deployment, target, channel_name, message or Message(args or {}, payloads or {}))
+        return value
+
+    def call_task(
+        self,
+        target: str | RoleInstanceID,
+        channel_name: str,
+        args: Args | None = None,
+        payloads: Payloads | None = None,
+        *,
+        message: Message | None = None,
+        **options: Any,
+    ) -> TaskInvocation:
+        """Do the same as `Role.call_task`. If the actor is stopped during the command, cancel the task.
+
+        A change through a native role is repeated after its actor's restart.
+        """
+        task = super().call_task(target, channel_name, args, payloads, message=message, **options)
         self._cancel_if_stopped(task)
+        self.__record_when_done(task, target, channel_name, message or Message(args or {}, payloads or {}))
         return task
 
-    def call_task_group(self, *arguments: Any, **options: Any) -> dict[RoleInstanceID, TaskInvocation]:
-        """Do the same as `Role.call_task_group`, and cancel the tasks like `call_task`."""
-        tasks = super().call_task_group(*arguments, **options)
-        for task in tasks.values():
+    def call_group(
+        self,
+        group: Iterable[RoleInstanceID],
+        channel_name: str,
+        args: Args | None = None,
+        payloads: Payloads | None = None,
+        **options: Any,
+    ) -> list[tuple[RoleInstanceID, Any]]:
+        """Do the same as `Role.call_group`, and repeat changes like `call`."""
+        if to_standardized_name(channel_name) not in CHANGING_CHANNELS:
+            return super().call_group(group, channel_name, args, payloads, **options)
+        members = list(group)
+        messages = _messages_by_member(members, Message(args or {}, payloads or {}), options)
+        on_result = options.pop("on_result", None)
+
+        def record(member: RoleInstanceID, value: Any) -> None:
+            if not isinstance(value, Exception):
+                self.__record(self.__deployment, member, channel_name, messages[member])
+            if on_result is not None:
+                on_result(member, value)
+
+        return super().call_group(members, channel_name, args, payloads, on_result=record, **options)
+
+    def call_task_group(
+        self,
+        group: Iterable[RoleInstanceID],
+        channel_name: str,
+        args: Args | None = None,
+        payloads: Payloads | None = None,
+        **options: Any,
+    ) -> dict[RoleInstanceID, TaskInvocation]:
+        """Do the same as `Role.call_task_group`. Cancel the tasks and repeat changes like `call_task`."""
+        messages = {}
+        if to_standardized_name(channel_name) in CHANGING_CHANNELS:
+            group = list(group)
+            messages = _messages_by_member(group, Message(args or {}, payloads or {}), options)
+        tasks = super().call_task_group(group, channel_name, args, payloads, **options)
+        for member, task in tasks.items():
             self._cancel_if_stopped(task)
+            if messages:
+                self.__record_when_done(task, member, channel_name, messages[member])
         return tasks
+
+    def __record_when_done(
+        self, task: TaskInvocation, target: str | RoleInstanceID, channel: str, message: Message
+    ) -> None:
+        deployment = self.__deployment
+
+        def record(done: TaskInvocation) -> None:
+            if done.exception() is None:
+                self.__record(deployment, target, channel, message)
+
+        if deployment is not None and to_standardized_name(channel) in CHANGING_CHANNELS:
+            task.add_done_callback(record)
+
+    def __record(
+        self, deployment: Deployment | None, target: str | RoleInstanceID, channel: str, message: Message
+    ) -> None:
+        """Record a successful call with a deployment, if it has changed an actor through its native role."""
+        channel = to_standardized_name(channel)
+        if deployment is None or channel not in CHANGING_CHANNELS:
+            return
+        actor, role = cast("BaseActor", self.base).convert_relationship_to_instance(target)
+        if role == NATIVE_ROLE_NAME:
+            deployment.changes[actor].record_call(channel, {**message.args, **message.payloads})
 
     def _cancel_if_stopped(self, task: TaskInvocation) -> None:
         remove = self.cli.when_stopped(task.cancel)
@@ -298,10 +416,8 @@ class Conductor(Role, Runnable):
             reject_member_patterns(spec)
         if needs_expansion(spec, self.profile.name):
             spec = self.__expand(spec)
-        elif leftovers is not None:
-            warn_of_roles_in_profiles(spec)
-        if leftovers is not None and not self.__is_attaching:
-            self.__warn_of_seed(spec)
+        else:
+            self.__reject_lost_parts(spec)
         for profile in spec.get("profiles") or ():
             self.ctx.contacts.add_contact(ActorProfile(profile["name"], profile.get("address") or ""))
         others = [RoleInstanceID(each["name"], NATIVE_ROLE_NAME) for each in spec.get("profiles") or ()]
@@ -319,7 +435,7 @@ class Conductor(Role, Runnable):
         self.__has_changed_actors = True
         try:
             deployment.run(self._used)
-        except AbsentError:
+        except AbsentError, ConfigError:
             self.__has_changed_actors = False
             raise
         except DeploymentError:  # the last deployment has ended, so a restarted actor must not get it
@@ -328,6 +444,8 @@ class Conductor(Role, Runnable):
         self.__adopt(deployment, actors)
 
     def __take_over(self, deployment: Deployment, actors: set[str]) -> None:
+        if self.__deployment is not None:
+            deployment.changes = self.__deployment.changes
         try:
             deployment.attach()
         except DeploymentError:  # the run goes on, and its actors may still be restarted
@@ -340,16 +458,6 @@ class Conductor(Role, Runnable):
         self.__deployed_file = self.__leftovers.file
         self._used = actors
         self.cli.reminder = None
-
-    def __warn_of_seed(self, spec: RunSpec) -> None:
-        for path in (("experiment", "seed"), ("experiment", "actor", "seed")):
-            if value_at(spec, *path) not in (None, -1):
-                self.logger.warning(
-                    "%s has no effect on a deployment. It holds in 'roleml simulate' and 'roleml submit'; "
-                    "here, 'seed' in each actor's own file covers 'random', the creation of models and data, "
-                    "and RoleML's trainers, but not the global generators of NumPy and torch",
-                    ".".join(path),
-                )
 
     def _follow_actors(self, others: list[RoleInstanceID]) -> None:
         """Follow the presence of actors. This begins in the background, for all of them at once."""
@@ -406,3 +514,17 @@ class Conductor(Role, Runnable):
             failed = self.cli.ends_at_failure and self.cli.failure is not None
             self._base.exit_code = 1 if failed else 0
         signal_own_process(signal.SIGINT)
+
+
+def _messages_by_member(
+    group: Sequence[RoleInstanceID], shared: Message, options: dict[str, Any]
+) -> dict[RoleInstanceID, Message]:
+    """Return the message of each member in a group call. An iterator among its `options` becomes a list."""
+    if options.get("messages") is not None:
+        options["messages"] = list(islice(options["messages"], len(group)))
+    in_order = iter(options.get("messages") or ())
+    mapped = options.get("message_map") or {}
+    return {
+        member: mapped[member] if member in mapped else next(in_order, options.get("message") or shared)
+        for member in group
+    }

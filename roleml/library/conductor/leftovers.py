@@ -18,42 +18,56 @@ MOST_NAMES = 20
 
 @dataclass
 class Leftovers:
-    """The user's choice of which leftovers one deployment removes, and the warnings of the others."""
+    """The user's choice of which leftovers one deployment removes, and the messages about the others."""
 
     #: the configuration's file, if it has one
     file: str | None = None
-    reload: bool = False
+    reload: bool = True
     fresh: bool = False
     #: the modules of each actor at its last deployment
     _modules: dict[str, Mapping[str, ModuleState]] = field(default_factory=dict)
 
-    def warn_of_checkpoints(self, actor: str, roles: Iterable[str]) -> None:
-        """Name the roles that will continue from a checkpoint. Their actor cannot tell whose it is."""
-        for role in roles:
-            text = "%s/%s continues from its checkpoint. If that is from another experiment, use %s"
-            logger.warning(text, actor, role, f"{self._command('fresh')} to start afresh")
+    def warn_of_checkpoints(self, roles: Iterable[str]) -> None:
+        """Name the roles that continue from a checkpoint with their settings, but perhaps of another run."""
+        if names := some_of(sorted(roles), MOST_NAMES):
+            text = "the checkpoints of %s continue, but may not belong to this run. To start afresh, use %s"
+            logger.warning(text, names, self._command("fresh"))
 
-    def warn_of_old_code(self, modules: Mapping[str, Mapping[str, ModuleState]]) -> None:
-        """Record the modules of some actors. Name those that were edited, or differ between any actors."""
+    def describe_other_settings(self, role: str, changes: Iterable[str]) -> str:
+        """Return the error for a role whose checkpoint has other settings."""
+        return (
+            f"the checkpoint of {role} was saved with other settings: {'; '.join(changes)}. Restore these "
+            f"settings to resume. To start afresh, use {self._command('fresh')}"
+        )
+
+    def find_old_code(self, modules: Mapping[str, Mapping[str, ModuleState]]) -> list[tuple[str, str]]:
+        """Record the modules of some actors. Describe each that differs between any actors, or is outdated.
+
+        Each text comes with one of the actors that it names. Without `reload`, no module is outdated.
+        """
         self._modules.update(modules)
         edited = defaultdict[tuple[str, bool], list[str]](list)
         versions = defaultdict[str, dict[str, list[str]]](dict)
         for actor in sorted(self._modules):
             for module, state in self._modules[actor].items():
-                if state["checksum"] is None:
-                    edited[module, state["is_reloadable"]].append(actor)
-                else:
+                if state["checksum"] is not None:
                     versions[module].setdefault(state["checksum"], []).append(actor)
-        reload = f"use {self._command('reload')}"
+                elif self.reload:
+                    edited[module, state["is_reloadable"]].append(actor)
+        found = []
         for (module, is_reloadable), actors in edited.items():
-            remedy = reload if is_reloadable else "restart each actor, since it imported that at its start"
-            text = "module %s was edited, but its old code still runs on %s; %s"
-            logger.warning(text, module, some_of(actors, MOST_NAMES), remedy)
+            names = some_of(actors, MOST_NAMES)
+            remedy = "'configure' reloads it"
+            if not is_reloadable:
+                remedy = "restart each actor, since it imported that at its start"
+            text = f"module {module} was edited, but its old code still runs on {names}; {remedy}"
+            found.append((actors[0], text))
         for module, groups in versions.items():
             if len(groups) > 1:
                 names = "; another on ".join(some_of(actors, MOST_NAMES) for actors in groups.values())
-                text = "module %s differs: one version runs on %s. Give all the same file, and %s"
-                logger.warning(text, module, names, reload)
+                text = f"module {module} differs: one version is on {names}. Give all the same file"
+                found.append((min(groups.values(), key=len)[0], f"{text}, and use 'configure'"))
+        return found
 
     def _command(self, flag: str) -> str:
         if self.file is None:

@@ -119,7 +119,7 @@ _PROFILES_WITH_COUNTS = ListOf(COUNTED_PROFILE, "profiles")
 
 EXPERIMENT = Field(
     MappingOf(Text("a key"), Anything(), "keys to values"),
-    "settings of `roleml simulate`; not deployed to the actors",
+    "settings of `roleml simulate`; the Conductor deploys only the seed and `wait_for_members_s`",
 )
 
 # the keys that both formats have

@@ -6,7 +6,7 @@ import os
 import threading
 from collections import ChainMap, defaultdict
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from roleml.core.actor.checkpoints import Checkpoints
@@ -84,7 +84,7 @@ class Roster:
 
     def _create(self, config: Mapping[str, Any]) -> ClientRecord:
         relationships = Relationships(config["relationships"], config.get("relationship_links"))
-        ctx = self._get_context()._replace(profile=ActorProfile(config["name"]), relationships=relationships)
+        ctx = replace(self._get_context(), profile=ActorProfile(config["name"]), relationships=relationships)
         client = ClientRecord(ctx, HandlerStats(ctx))
         with ctx.activate():
             for role_name, spec in config["roles"].items():

@@ -22,7 +22,14 @@ SPEC: Any = {
     "deployment_order": ["b"],
     "roles": {"a": {"x": "X"}, "b": {"y": "Y"}},
 }
-ASSIGNED = ["b/assign-role", "a/assign-role"]
+ASSIGNED = ["b/deploy", "a/deploy"]
+#: the answer of an empty actor to `describe-deployment`
+EMPTY: Any = {
+    **{key: [] for key in ("hosted", "own", "ended", "removed")},
+    **{key: {} for key in ("fingerprints", "saved")},
+    **dict.fromkeys(["checksum", "seed", "failed_step"]),
+    "is_deployed": False,
+}
 
 
 class Manager:
@@ -68,21 +75,23 @@ def test_nothing_is_deployed_if_the_last_deployment_does_not_end() -> None:
 
 
 def test_a_repeated_deployment_assigns_only_what_is_missing_and_tells_its_failure() -> None:
-    state = {"hosted": ["x"], "fingerprints": {}, "saved": [], "is_deployed": False}
+    state = {**EMPTY, "hosted": ["x"]}
     manager = Manager({"a/describe-deployment": state})
     assert not Deployment(manager, SPEC).repeat("a")
     state["hosted"] = []
-    assert (Deployment(manager, SPEC).repeat("a"), manager.tasks) == (True, ["a/assign-role"])
+    assert (Deployment(manager, SPEC).repeat("a"), manager.tasks) == (True, ["a/deploy"])
     state["hosted"] = []
-    manager.outcomes["a/assign-role"] = HandlerError("no class")
+    manager.outcomes["a/deploy"] = HandlerError("no class")
+    with pytest.raises(DeploymentError, match="a: the deployment failed: no class"):
+        Deployment(manager, SPEC).repeat("a")
+    state["failed_step"] = "roles 'x'"
     with pytest.raises(DeploymentError, match="a: roles 'x' failed: no class"):
         Deployment(manager, SPEC).repeat("a")
 
 
 def test_a_running_actor_that_misses_a_new_member_gets_it_when_it_is_back() -> None:
-    running = {"hosted": ["x"], "own": [], "fingerprints": {}, "saved": [], "is_deployed": True}
-    empty = {**running, "hosted": [], "is_deployed": False}
-    states = {"conductor": running, "a": running, "b": empty}
+    running = {**EMPTY, "hosted": ["x"], "is_deployed": True}
+    states = {"conductor": running, "a": running, "b": EMPTY}
     manager = Manager({f"{actor}/describe-deployment": state for actor, state in states.items()})
     manager.outcomes["a/update-relationship"] = HandlerError("offline")
     deployment = Deployment(manager, {**SPEC, "relationships": {"a": {"y": ["b"]}}})

@@ -14,10 +14,12 @@ from typing import Any
 import pytest
 
 import roleml.essentials as rml
+from roleml.core.actor.actor import checkpoints_of
 from roleml.core.actor.checkpoints import read_saved_roles
 from roleml.core.actor.members import Members
 from roleml.core.builders.errors import ConfigError
 from roleml.core.builders.role import install_role
+from roleml.core.context import Context
 from roleml.library.conductor import AbsentError, Conductor, DeploymentError
 from roleml.messaging.embedded import storing_tasks
 from roleml.shared.cli import CommandLineError
@@ -30,6 +32,11 @@ WORKER = "tests.library.conductor.test_conductor.Worker"
 
 class Net:
     steps = 0
+
+
+class SeededNet(Net):
+    def __init__(self, seed: int = 0) -> None:
+        self.seed = seed
 
 
 class Server(rml.Role):
@@ -241,7 +248,8 @@ def test_late_boards_are_each_logged_and_a_mismatching_one_is_blamed_alone(lab: 
     with lab.conductor._deploying:
         for name in ("board3", "board4", "board5"):
             lab.boot(name)
-        lab.conductor.call_task(at("board3/actor"), "assign-role", {"name": "other", "spec": WORKER}).result()
+        unrecorded = super(Conductor, lab.conductor).call_task  # like a call of another manager
+        unrecorded(at("board3/actor"), "assign-role", {"name": "other", "spec": WORKER}).result()
     lab.await_log("cannot deploy the roles of board3: ")
     lab.await_log("deployed the roles of board4, which completes its attach")
     lab.await_log("deployed the roles of board5, which completes its attach")
@@ -363,29 +371,83 @@ def train_and_cut_the_power(lab: Lab) -> Path:
 
 
 @pytest.mark.parametrize("command", ["configure", "attach"])
-def test_a_role_that_continues_is_named_with_the_command_that_starts_afresh(lab: Lab, command: str) -> None:
+def test_a_checkpoint_with_other_settings_is_refused_before_any_change(lab: Lab, command: str) -> None:
+    monday = train_and_cut_the_power(lab)
+    lab.boot("board")
+    lab.type(f"attach {lab.write('board', file='board.json', roles={'board': {'worker': WORKER}})}")
+    worker = lab.made["board"].roles["worker"]
+    file = lab.write("server", "board", roles={**server(1), "board": {"worker": WORKER}})
+    with pytest.raises(ConfigError, match=r"server/server .* options\.rate was 1000, and is 1\."):
+        lab.type(f"{command} {file}")
+    assert lab.made["board"].roles["worker"] is worker
+    lab.type(f"configure {monday}")
+    assert lab.type("call server/server fit") == 2000
+
+
+@pytest.mark.parametrize(
+    ("keys", "text"),
+    [
+        ({"roles": {"server": {"server": WORKER}}}, "class was "),
+        ({"roles": server(1000, constructor=f"{HERE}.SeededNet")}, r"impl\.model\.class was "),
+        ({"roles": server(1000), "experiment": {"seed": 2}}, "seed was unset, and is 2"),
+    ],
+)
+def test_the_refusal_of_a_checkpoint_names_the_command_that_starts_afresh(
+    lab: Lab, keys: Any, text: str
+) -> None:
     train_and_cut_the_power(lab)
-    file = lab.write("server", roles=server(1))
-    lab.type(f"{command} {file}")
-    assert "server/server continues from its checkpoint" in lab.warnings
-    lab.type(lab.warnings.split("'")[1])
+    with pytest.raises(ConfigError, match=text) as refusal:
+        lab.type(f"configure {lab.write('server', **keys)}")
+    lab.type(str(refusal.value).split("'")[-2])
     assert not lab.warnings
-    assert lab.type("call server/server fit") == 1
+    assert not read_saved_roles(lab.folder / "saved", "server")
 
 
 def test_the_same_file_resumes_after_a_power_cut(lab: Lab) -> None:
     lab.type(f"configure {train_and_cut_the_power(lab)}")
+    assert not lab.warnings
     assert lab.type("call server/server fit") == 2000
 
 
-def test_fresh_deletes_a_checkpoint_that_the_new_role_cannot_load(lab: Lab) -> None:
-    train_and_cut_the_power(lab)
-    file = lab.write("server", roles={"server": {"server": WORKER}})
-    with pytest.raises(DeploymentError, match="has a state of"):
+def test_a_checkpoint_without_settings_resumes_without_the_seed_that_its_run_has_lacked(lab: Lab) -> None:
+    lab.boot("server", saves=True)
+    checkpoints_of(lab.made["server"]).compares_settings = False
+    spec = server(1000)["server"]["server"]
+    lab.conductor.call_task(at("server/actor"), "assign-role", {"name": "server", "spec": spec}).result()
+    lab.type("call server/server fit")
+    file = lab.write("server", roles=server(1000), experiment={"seed": 7})
+    for steps in (2000, 3000):
+        lab.start_conductor()
+        lab.boot("server", saves=True)
         lab.type(f"configure {file}")
-    lab.type(f"configure {file} --fresh")
-    assert lab.type("call server/server get-index") == 0
-    assert not read_saved_roles(lab.folder / "saved", "server")
+        assert "the seed is not deployed" in lab.warnings
+        assert not lab.made["server"].ctx.seeded
+        assert lab.type("call server/server fit") == steps
+
+
+@pytest.mark.parametrize(
+    ("saves", "index", "steps"), [(True, 1, 3), (True, 2, 2), (False, 1, 1), (False, 2, 1)]
+)
+def test_a_stored_task_runs_only_if_its_own_file_continues(
+    lab: Lab, saves: bool, index: int, steps: int
+) -> None:
+    def write(index: int) -> Path:
+        roles = {**server(), "conductor": {"worker": {"class": WORKER, "options": {"index": index}}}}
+        return lab.write("server", roles=roles)
+
+    with storing_tasks(lab.actors.broker):
+        lab.start_conductor()
+        lab.boot("server", saves=saves)
+        lab.type(f"configure {write(1)}")
+        lab.type("call server/server fit")
+        lab.switch_off("server")
+        lab.conductor.call_task(at("server/server"), "fit")
+        lab.start_conductor()
+        lab.boot("server", saves=saves)
+        lab.type(f"configure {write(index)}")
+        assert ("may not belong to this run" in lab.warnings) == (saves and index == 2)
+        wait_until(lambda: lab.made["server"].roles["server"].state_dict() >= steps - 1)
+        assert lab.type("call server/server fit") == steps
 
 
 def test_fresh_drops_stored_tasks_and_builds_each_role_once(
@@ -507,38 +569,45 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         sys.modules.pop(name, None)
 
 
-def test_an_edited_module_is_named_until_it_is_reloaded(lab: Lab, settings: Path) -> None:
+@pytest.mark.parametrize(("flag", "version"), [("", 22), ("--reload", 22), ("--no-reload", 1)])
+def test_an_edited_module_is_reloaded_by_default(lab: Lab, settings: Path, flag: str, version: int) -> None:
     lab.boot("board")
     file = lab.write("board", roles={"board": {"trainer": "lab_trainer.Trainer"}})
     lab.type(f"configure {file}")
     settings.write_text("VERSION = 22")
-    lab.type(f"configure {file}")
-    assert "module lab_package.settings was edited, but its old code still runs on board" in lab.warnings
-    advice = lab.warnings.split("'")[1]
-    assert lab.type("call board/trainer version") == 1
-    lab.type(advice)
+    lab.type(f"configure {file} {flag}")
     assert not lab.warnings
-    assert lab.type("call board/trainer version") == 22
+    assert lab.type("call board/trainer version") == version
 
 
-def test_a_module_of_an_actors_own_role_needs_a_restart(lab: Lab, settings: Path) -> None:
+def test_an_edited_module_of_an_actors_own_role_needs_a_restart(lab: Lab, settings: Path) -> None:
     module = __import__("lab_trainer")
     lab.start_conductor()
     lab.boot("board", {"own": module.Trainer()})
     settings.write_text("VERSION = 22")
-    lab.type(f"configure {lab.write('board')} --reload")
-    assert "still runs on board, conductor; restart each actor" in lab.warnings
+    file = lab.write("board", roles={"board": {"trainer": "lab_trainer.Trainer"}})
+    with pytest.raises(DeploymentError, match="still runs on board; restart each actor"):
+        lab.type(f"configure {file}")
+    assert "trainer" not in lab.made["board"].roles
     assert sys.modules["lab_trainer"] is module
+    lab.type(f"configure {file} --no-reload")
+    assert lab.type("call board/trainer version") == 1
+
+
+def test_boards_with_different_code_get_no_role(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    def modules_of_actor(_: int) -> Any:
+        is_other = Context.active_context().profile.name == "board2"
+        return {"app": {"checksum": str(is_other), "is_reloadable": True}}
+
+    monkeypatch.setattr("roleml.core.actor.native.describe_modules", modules_of_actor)
+    with pytest.raises(
+        DeploymentError, match="app differs: one version is on board1, server; another on board2"
+    ):
+        deploy_fleet(lab)
+    assert [list(lab.made[name].roles) for name in ("server", "board1", "board2")] == [["actor"]] * 3
 
 
 # the console
-
-
-@pytest.mark.parametrize("section", [{"seed": 0}, {"actor": {"seed": 3}}])
-def test_a_seed_without_effect_is_named(lab: Lab, section: Any) -> None:
-    lab.type(f"configure {lab.write(experiment=section)}")
-    assert "seed has no effect on a deployment. It holds in 'roleml simulate'" in lab.warnings
-    assert "not the global generators of NumPy and torch" in lab.warnings
 
 
 def test_call_takes_a_service_that_changes_a_relationship(lab: Lab) -> None:
@@ -612,22 +681,39 @@ def test_deploy_takes_names_without_a_profile_and_rejects_a_pattern_among_member
 def test_deploy_names_the_roles_that_no_actor_gets(lab: Lab) -> None:
     lab.boot("board1")
     spec: Any = {"profiles": [{"name": "board1"}], "roles": {"bord1": {"worker": WORKER}}}
-    lab.conductor.deploy(spec)
-    assert "nothing is deployed to 'bord1'" in lab.warnings
+    with pytest.raises(ConfigError, match=r"'bord1' matches no actor.*did you mean 'board1'"):
+        lab.conductor.deploy(spec)
     with pytest.raises(ConfigError, match=r"actor name 'board\.\*' is not valid"):
         lab.conductor.deploy({**spec, "fixed": True, "roles": {"board.*": {"worker": WORKER}}})
 
 
 @pytest.mark.parametrize("way", ["template", "fixed", "deploy"])
-def test_roles_within_profiles_are_named_and_an_actor_that_runs_them_is_reached(lab: Lab, way: str) -> None:
-    lab.boot("board", {"worker": Worker(index=7)})
-    spec: Any = {"profiles": [{"name": "board", "roles": {"worker": WORKER}}]}
-    if way == "deploy":
-        lab.conductor.deploy(spec)
-    else:
-        lab.type(f"configure {lab.write(**spec, fixed=way == 'fixed')}")
-    assert lab.warnings.count("profiles of board are not deployed") == 1
-    assert lab.type("call board/worker get-index") == 7
+@pytest.mark.parametrize(
+    ("keys", "text"),
+    [
+        (
+            {"profiles": [{"name": "board", "roles": {"worker": WORKER}}]},
+            "profiles of board cannot be deployed",
+        ),
+        ({"profiles": [{"name": "board", "relationships": {"peer": "a/b"}}]}, "cannot be deployed"),
+        ({"roles": {"baord": {"worker": WORKER}}}, "'baord' .*did you mean 'board'"),
+        ({"relationships": {"baord": {"peer": ["a/b"]}}}, "'baord' .*did you mean 'board'"),
+        ({"relationship_links": {"baord": {"a": "b"}}}, "'baord' .*did you mean 'board'"),
+        ({"experiment": {"seed": "7"}}, "expected an integer"),
+    ],
+)
+def test_a_part_that_no_actor_would_get_is_rejected_before_any_change(
+    lab: Lab, way: str, keys: Any, text: str
+) -> None:
+    lab.boot("board")
+    lab.type(f"configure {lab.write('board', roles={'board': {'worker': WORKER}})}")
+    worker = lab.made["board"].roles["worker"]
+    spec = {"profiles": [{"name": "board"}], **keys}
+    file = lab.write(file="wrong.json", fixed=way == "fixed", **spec)
+    with pytest.raises(ConfigError, match=text):
+        lab.conductor.deploy(spec) if way == "deploy" else lab.type(f"configure {file}")
+    assert lab.made["board"].roles["worker"] is worker
+    assert lab.type("call board/worker get-index") == 0
 
 
 @pytest.mark.parametrize("command", ["configure", "attach"])
@@ -654,8 +740,10 @@ def test_deploy_of_a_file_name_points_to_configure(lab: Lab) -> None:
 
 def test_the_advice_after_deploy_says_that_it_needs_a_file(lab: Lab) -> None:
     file = train_and_cut_the_power(lab)
-    lab.conductor.deploy(json.loads(file.read_text()))
-    assert "use a file instead of deploy(), with configure(file, fresh=True)" in lab.warnings
+    with pytest.raises(
+        ConfigError, match=r"use a file instead of deploy\(\), with configure\(file, fresh=True"
+    ):
+        lab.conductor.deploy({**json.loads(file.read_text()), "roles": server(1)})
 
 
 def test_a_call_on_a_restarted_conductor_points_to_attach(lab: Lab) -> None:
