@@ -148,14 +148,14 @@ class Deployed:
 
     def end(self, caller: RoleInstanceID) -> None:
         """Forget the deployment, whose roles have ended, and undo its relationships."""
-        self._undo_relationships(caller)
+        self.undo_relationships(caller)
         self.roles.clear()
         self.fingerprints.clear()
         self.managers.clear()
         self.removed.clear()
         self.deployer = self.seed = self.failed_step = None
 
-    def _undo_relationships(self, caller: RoleInstanceID) -> None:
+    def undo_relationships(self, caller: RoleInstanceID) -> None:
         """Undo the changes of relationships, the latest first.
 
         Those that a role of this actor made stay, such as the registrations of clients, unless `caller` made
