@@ -159,6 +159,8 @@ class RabbitTransport(Transport):
         if self._consumer.has_events(endpoint):
             self._process.publisher.drain(self.stop_deadline)  # its last events are on the other connection
         self._consumer.unbind(endpoint, keep_tasks=keep_tasks)
+        if not keep_tasks and self._ledger.requeuing:  # a late copy of a task would reach the next role
+            self._process.publisher.drain(self.stop_deadline)
 
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
         if self._started:
