@@ -61,9 +61,6 @@ class BaseActorBuilder[ActorType: BaseActor](ABC):
     #: the keys that a configuration may have
     spec: ClassVar[Record] = ACTOR
 
-    #: whether a role refuses a checkpoint that was saved with other settings
-    _compares_settings = True
-
     log_file_path: str | None = None  # a file writes '' instead
 
     # Types only, because type checkers cannot derive them from `spec`. The defaults come from there.
@@ -183,7 +180,6 @@ class BaseActorBuilder[ActorType: BaseActor](ABC):
             self._build_roles()
             actor = self.artifacts.actor = self._create_actor(ctx, self.handshakes)
             try:
-                checkpoints_of(actor).compares_settings = self._compares_settings
                 if self.wait_for_members_s is not None:
                     actor.wait_for_members(self.wait_for_members_s, self._others_to_wait_for(Problems()))
                 self._setup(actor)
@@ -424,7 +420,9 @@ class RunActorBuilder(ActorBuilder):
     Such a run generates its roles, so their settings may differ although the user has changed nothing.
     """
 
-    _compares_settings = False
+    def _setup(self, actor: Actor) -> None:
+        checkpoints_of(actor).compares_settings = False
+        super()._setup(actor)
 
 
 def with_all_listeners(configs: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:

@@ -212,7 +212,7 @@ class Conductor(Role, Runnable):
             reject_unknown_actors(config, self.profile.name)
 
     def __expand_with_seed(self, template: Mapping[str, Any]) -> RunSpec:
-        """Expand a template. If it has a seed, its random values are those of a simulation."""
+        """Expand a template. With a seed, it gets the same random values as in a simulation."""
         seed = seed_of(template) if Conductor.checks_actors.of(self) else None
         if seed is None:
             return expand(template, self.profile.name)

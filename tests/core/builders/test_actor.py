@@ -56,6 +56,8 @@ class Stock(dict):  # type: ignore[type-arg]
 
 
 class FakeActor:
+    keeps_checkpoints = False
+
     def __init__(self, ctx: Context, handshakes: Sequence[str]) -> None:
         order.append("actor")
         self.ctx = ctx

@@ -68,6 +68,8 @@ class Relaxed(Role):
 class FakeActor:
     """An actor that records the operations of a builder, and fails at a chosen one."""
 
+    keeps_checkpoints = False
+
     def __init__(self, fails_at: str = "") -> None:
         self.fails_at = fails_at
         self.done: list[tuple[Any, ...]] = []
