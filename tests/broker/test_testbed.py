@@ -190,6 +190,7 @@ def test_three_experiments_in_turn_end_like_those_on_fresh_actors(
     lab.boot("conductor", *ACTORS)
     output = lab.type(f"configure {lab.write_run(rate=3)}", "To start afresh")
     assert "server/server was saved with other settings: options.rate was 2, and is 3" in output
+    lab.boot("conductor")  # piped input ends at a failure
     lab.follow_advice(output)
     lab.release()
     assert lab.fit() == third
