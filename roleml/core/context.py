@@ -468,7 +468,8 @@ ambient_context: ContextVar[Context | None] = ContextVar("roleml_context", defau
 _system_random = random.SystemRandom()
 
 
-@dataclass(frozen=True, slots=True)
+# A generated `__hash__` would look like user code that uses identities, so clients could share no model.
+@dataclass(frozen=True, slots=True, eq=False)
 class Context:
     """The objects and settings that the roles of one actor share, available as `self.ctx`."""
 
