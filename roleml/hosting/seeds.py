@@ -15,7 +15,7 @@ from typing import Any
 
 from roleml.core.actor.checkpoints import SUFFIX
 from roleml.hosting.launch import Launch, SharedSeed
-from roleml.runs.defaults import with_model_seed, with_run_seed
+from roleml.shared.default_arguments import with_model_seed, with_run_seed
 from roleml.shared.paths import exists, is_dir
 
 #: The suffix of an empty file beside a checkpoint. Without it, the run began with the objects' own defaults.

@@ -12,7 +12,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
-from roleml.core.actor.actor import Actor, BaseActor
+from roleml.core.actor.actor import Actor, BaseActor, checkpoints_of
 from roleml.core.actor.checkpoints import CheckpointError
 from roleml.core.actor.starting import WAIT_KEY, listeners_by_actor, with_listeners
 from roleml.core.builders.components import (
@@ -414,6 +414,17 @@ class ActorBuilder(BaseActorBuilder[Actor]):
         if text and "/" not in text:
             return RoleInstanceID(check_name("actor", text), "actor")
         return super()._parse_instance_name(text, own_name)
+
+
+class RunActorBuilder(ActorBuilder):
+    """Builder for an actor of a simulation or a hub's run, which has compared all settings before a resume.
+
+    Such a run generates its roles, so their settings may differ although the user has changed nothing.
+    """
+
+    def _setup(self, actor: Actor) -> None:
+        checkpoints_of(actor).compares_settings = False
+        super()._setup(actor)
 
 
 def with_all_listeners(configs: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
