@@ -8,6 +8,7 @@ import re
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Self
@@ -334,7 +335,7 @@ class BaseActorBuilder[ActorType: BaseActor](ABC):
             placed(("workdir",), self._marks, OSError),
             placed(("relationship_links",), self._marks, ValueError),
         ):
-            return Context.build(
+            context = Context.build(
                 profile,
                 workdir=self.workdir,
                 src=self.src,
@@ -343,7 +344,8 @@ class BaseActorBuilder[ActorType: BaseActor](ABC):
                 initial_relationship_links=self.relationship_links,
                 initial_contacts=[ActorProfile(name, address) for name, address in self.contacts.items()],
                 initial_handwaves=self.handwaves,
-            )._replace(start_number=self.start_number)
+            )
+        return replace(context, start_number=self.start_number)
 
     def _configure_logging(self, ctx: Context) -> None:
         file = fixed_folder = None
