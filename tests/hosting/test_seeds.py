@@ -88,5 +88,11 @@ def test_a_resumed_actor_keeps_the_seeds_with_which_it_began() -> None:
     assert seeds_of(config) == (13, 23)
     assert Path("saved/a.checkpoint").exists()
     assert seeds_of(config) == (13, 23)
-    Path("saved/a.seeded").unlink()  # now it looks like a checkpoint of 1.5.0
+
+
+def test_an_actor_that_began_without_the_seeds_of_its_objects_resumes_without_them(monkeypatch) -> None:
+    config = {"profiles": [actor(checkpoint="saved", resume=True)], "experiment": {"seed": 3}}
+    with monkeypatch.context() as like_earlier_release:
+        like_earlier_release.setattr("roleml.hosting.seeds.with_object_seeds", lambda launch: launch)
+        assert seeds_of(config) == (10, 20)
     assert [seeds_of(config), seeds_of(config)] == [(10, 20)] * 2
