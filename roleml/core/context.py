@@ -222,7 +222,8 @@ _LIKENESS = 0.8
 def similar_relationship(name: str, known: tuple[str, ...]) -> str | None:
     """Return the relationship of which an unknown name seems to be a misspelling, or None."""
     candidates = [each for each in known if not _differ_on_purpose(name, each)]
-    return nearest(name, candidates, likeness=_LIKENESS)
+    swapped = (each for each in candidates if sorted(each) == sorted(name))  # as in short words: `pere`
+    return nearest(name, candidates, likeness=_LIKENESS) or next(swapped, None)
 
 
 def _differ_on_purpose(name: str, other: str) -> bool:

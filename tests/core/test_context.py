@@ -559,6 +559,7 @@ def test_asking_for_a_misspelt_relationship_is_an_error(ask) -> None:
         ("egde_server", "edge_server", True),
         ("cleint", "client", True),
         ("lient", "client", True),
+        ("pere", "peer", True),
         ("group_a", "group_b", False),
         ("in_neighbour", "out_neighbour", False),
         ("neighbour", "in_neighbour", False),

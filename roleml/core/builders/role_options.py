@@ -76,9 +76,9 @@ def _describe_quoted(option: _Option, value: Any) -> str:
         kind = Flag()
     if not _has_wrong_quotes(kind, value):
         return ""
-    remedy = "write it without quotes"
-    if isinstance(value, str) and not kind.accepts(1):
-        remedy = "write false, without quotes"
+    if not isinstance(value, str):
+        return f"expects {kind.expected()}, but one item is a string; write it without quotes"
+    remedy = "write it without quotes" if kind.accepts(1) else "write false, without quotes"
     return f"expects {kind.expected()}, not {shown(value)}; {remedy}"
 
 
