@@ -101,8 +101,8 @@ class Conductor(Role, Runnable):
         #: the options of the running command, which must pass a subclass's `deploy(spec)`
         self.__leftovers = Leftovers()
         self.__is_attaching = False
-        #: whether the last `configure` may have changed an actor
-        self.__has_changed_actors = False
+        #: whether the last `configure` may have left an actor without its roles
+        self.__may_lack_roles = False
         #: the actors of the last deployment, even if it failed
         self._used: set[str] = set()
         #: held during a deployment
@@ -172,7 +172,7 @@ class Conductor(Role, Runnable):
             AbsentError: not all actors are there; nothing was changed.
             DeploymentError: the actors' code differs, or a step failed; the error says what was done before.
         """
-        self.__has_changed_actors = False
+        self.__may_lack_roles = False
         config, marks = self.__load(config_file)
         spec = self.__expand(config, marks)
         if spec is not config:
@@ -228,8 +228,8 @@ class Conductor(Role, Runnable):
             self.__leftovers, self.__is_attaching = Leftovers(), False
 
     def __is_blocking(self, error: BaseException) -> bool:
-        """Return True if a failed `configure` has changed something. If not, remind of what is deployed."""
-        if self.__has_changed_actors and not isinstance(error, CommandLineError):
+        """Return True if actors may lack roles after a failed `configure`. If not, name the deployed file."""
+        if self.__may_lack_roles and not isinstance(error, CommandLineError):
             return True
         deployed = self.__deployed_file or "any earlier configuration"
         self.cli.reminder = f"the last 'configure' failed, so {deployed} is still deployed"
@@ -432,11 +432,14 @@ class Conductor(Role, Runnable):
         return spec
 
     def __replace(self, deployment: Deployment, actors: set[str]) -> None:
-        self.__has_changed_actors = True
+        self.__may_lack_roles = True
         try:
             deployment.run(self._used)
-        except AbsentError, ConfigError:
-            self.__has_changed_actors = False
+        except AbsentError:
+            self.__may_lack_roles = False
+            raise
+        except ConfigError:  # without a deployment, a call would wait forever for the refused role
+            self.__may_lack_roles = self.__deployment is None
             raise
         except DeploymentError:  # the last deployment has ended, so a restarted actor must not get it
             self.__adopt(None, actors)

@@ -398,6 +398,8 @@ def test_the_refusal_of_a_checkpoint_names_the_command_that_starts_afresh(
     train_and_cut_the_power(lab)
     with pytest.raises(ConfigError, match=text) as refusal:
         lab.type(f"configure {lab.write('server', **keys)}")
+    with pytest.raises(CommandLineError, match="'configure' failed"):
+        lab.type("call server/server fit")
     lab.type(str(refusal.value).split("'")[-2])
     assert not lab.warnings
     assert not read_saved_roles(lab.folder / "saved", "server")
