@@ -35,17 +35,25 @@ def with_object_seeds(launch: Launch) -> Launch:
     if not is_dir(Path(builder.workdir)):  # building the actor reports that
         return launch
     folder = None if builder.checkpoint is None else Path(builder.workdir, builder.checkpoint)
-    is_resumed = folder is not None and builder.resume and exists(folder / f"{launch.name}{SUFFIX}")
-    if folder is not None and is_resumed and not exists(folder / f"{launch.name}{_SEEDED}"):
+    if folder is not None and _has_begun_without_seeds(launch, folder):
         return launch
     if builder.seed != -1:
         random.seed(builder.seed)  # a module may draw numbers, or read files, while it is imported
     with contextlib.chdir(builder.workdir):
         config = _seeded_config(launch.config, max(builder.seed, 0), launch.shared_seed)
-    if folder is not None and not is_resumed:
+    if folder is not None:
         folder.mkdir(parents=True, exist_ok=True)
         (folder / f"{launch.name}{_SEEDED}").touch()
     return replace(launch, config=config)
+
+
+def _has_begun_without_seeds(launch: Launch, folder: Path) -> bool:
+    """Return True if the actor, or another that divides the data with it, has a checkpoint of such a run."""
+    others = () if launch.shared_seed is None else launch.shared_seed.configs
+    names = [launch.name, *(config.get("name") for config in others)]
+    return any(
+        exists(folder / f"{name}{SUFFIX}") and not exists(folder / f"{name}{_SEEDED}") for name in names
+    )
 
 
 def _seeded_config(config: Mapping[str, Any], own_seed: int, shared: SharedSeed | None) -> Any:

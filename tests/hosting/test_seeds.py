@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import roleml.essentials as rml
+from roleml.core.builders.actor import RunActorBuilder
 from roleml.experiments.checks.launches import read_launches
 from roleml.hosting.foreground import prepare
 from roleml.simulation import Experiment
@@ -88,5 +89,18 @@ def test_a_resumed_actor_keeps_the_seeds_with_which_it_began() -> None:
     assert seeds_of(config) == (13, 23)
     assert Path("saved/a.checkpoint").exists()
     assert seeds_of(config) == (13, 23)
-    Path("saved/a.seeded").unlink()  # now it looks like a checkpoint of 1.5.0
-    assert [seeds_of(config), seeds_of(config)] == [(10, 20)] * 2
+
+
+def test_all_actors_keep_the_defaults_in_a_run_that_has_begun_with_them() -> None:
+    def seeds_in_list(*names: str, resume: bool = True) -> tuple[int, int]:
+        profiles = [actor(name, checkpoint="saved", resume=resume) for name in names]
+        return seeds_of({"profiles": profiles, "experiment": {"seed": 3}})
+
+    builder = RunActorBuilder()  # like 1.5.0, it saves no settings
+    builder.load_config(actor(checkpoint="saved", seed=3))
+    with builder.build() as old:
+        old.start()
+        old.save_checkpoint()
+    with pytest.raises(rml.CheckpointError, match="--resume"):
+        seeds_in_list("a", "b", resume=False)
+    assert [seeds_in_list(*names) for names in ("ab", "ba", "ab")] == [(10, 20)] * 3
