@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Mapping
 from datetime import date
 from enum import Enum
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from types import FunctionType
 from typing import Any
 
@@ -28,9 +28,9 @@ PRESET = "element_preset"
 _ELEMENT_KEYS = ("impl", "constructor_args", "initializer")
 _FREE_OPTION = re.compile(r"((num|n|max|total)_)?rounds|num_threads|commands")
 _DEVICE_OPTION = re.compile(r"(.*_)?devices?")
-_PATH_OPTION = re.compile(
-    r"(.*_)?((file)?path|file(name)?|folder|dir|directory|destination|root|out(put)?)s?"
-)
+_PATH_OPTION = re.compile(r"(.*_)?((file)?path|file(name)?|folder|dir|directory)s?")
+#: These may also be an activation or an actor, such as `output: softmax`.
+_PERHAPS_PATH_OPTION = re.compile(r"(.*_)?(destination|root|out(put)?)s?")
 #: A longer value is stored as its checksum.
 _MOST_CHARACTERS = 10_000
 _MOST_SHOWN_CHARACTERS = 60
@@ -51,8 +51,9 @@ def settings_of(spec: Any, seed: int | None, preset: Mapping[str, Any] | None = 
         "options": given.get("options") or {},
         "impl": _elements(given.get("impl") or {}),
         PRESET: _elements(preset or {}),
-        "seed": seed,
     }
+    if seed is not None:
+        settings["seed"] = seed
     return {key: _plain(value) for key, value in settings.items()}
 
 
@@ -121,14 +122,20 @@ def _may_change(name: str, old: Any, new: Any, workdir: str) -> bool:
     are_strings = all(isinstance(item, str) for item in items)
     if _FREE_OPTION.fullmatch(name) or (are_strings and _PATH_OPTION.fullmatch(name)):
         return True
+    is_perhaps_path = are_strings and _PERHAPS_PATH_OPTION.fullmatch(name)
+    if is_perhaps_path and any(_may_be_path(item) or os.path.isdir(Path(workdir, item)) for item in items):
+        return True
     if _DEVICE_OPTION.fullmatch(name) and all(TORCH_DEVICE.fullmatch(str(item)) for item in items):
         return True
     if name in SCHEDULED and isinstance(old, list) and isinstance(new, list):
         return new[: len(old)] == old
     if not (isinstance(old, str) and isinstance(new, str)):
         return False
-    may_have_been_path = bool(os.path.dirname(old) or PurePath(old).suffix)  # it need not exist any more
-    return may_have_been_path and _is_path(new, workdir)
+    return _may_be_path(old) and _is_path(new, workdir)  # the old one need not exist any more
+
+
+def _may_be_path(text: str) -> bool:
+    return bool(os.path.dirname(text) or PurePath(text).suffix)
 
 
 def _is_path(text: str, workdir: str) -> bool:
@@ -149,5 +156,5 @@ def _comparable(value: Any) -> str:
 
 
 def _shown(value: Any) -> str:
-    text = "unset" if value is _UNSET or value is None else without_passwords(repr(value))
+    text = "unset" if value is _UNSET else without_passwords(repr(value))
     return text if len(text) <= _MOST_SHOWN_CHARACTERS else f"{text[:_MOST_SHOWN_CHARACTERS]}..."
