@@ -291,6 +291,18 @@ class Relationships(ObservableTable[RelationshipListener]):
             self._members.setdefault(own, {})
             self._only_linked = tuple(each for each in self._only_linked if each != own)
 
+    def has_relationship(self, name: str) -> bool:
+        """Return True if a relationship has this name, even one without members."""
+        with self._lock:
+            return self._resolve(name) in self._members
+
+    def discard_if_unused(self, name: str) -> None:
+        """Delete a relationship that has neither members nor another name."""
+        with self:
+            if self.names_of(name) == [name] and not self._members.get(name):
+                self._members.pop(name, None)
+                self._only_linked = tuple(each for each in self._only_linked if each != name)
+
     def remove_from_relationship(self, name: str, *instances: RoleInstanceIDTuple) -> None:
         """Remove members, and ignore instances that are not. Raises `ValueError` without an instance."""
         removed = self._required(name, "removed", instances)

@@ -98,17 +98,30 @@ class Deployed:
         self.failed_step: str | None = None
         #: the relationship and member of each removal by the `deployer`
         self.removed: set[tuple[str, RoleInstanceID]] = set()
+        #: the names of relationships that managers have created
+        self._created: set[str] = set()
         #: who changed a relationship, and how to undo it; guarded by the lock of the relationships
         self._changes: list[tuple[RoleInstanceID, partial[None]]] = []
 
     def __bool__(self) -> bool:
         return bool(self.roles or self._changes or self.deployer)
 
+    def declare(self, name: str) -> None:
+        """Create a relationship without members, unless it exists."""
+        with self._relationships:
+            self._record_if_new(name)
+            self._relationships.declare_relationship(name)
+
+    def _record_if_new(self, name: str) -> None:
+        if not self._relationships.has_relationship(name):
+            self._created.add(name)
+
     def add_members(self, caller: RoleInstanceID, name: str, members: Iterable[RoleInstanceID]) -> None:
         """Add members to a relationship, and remember those that are new."""
         members = list(members)
         self.managers.add(caller)
         with self._relationships:
+            self._record_if_new(name)
             known = self._relationships.optional_members(name)
             self._relationships.add_to_relationship(name, *members)
             if self.removed:
@@ -141,6 +154,7 @@ class Deployed:
         """Make `alias` another name of a relationship, and remember it if it is new."""
         self.managers.add(caller)
         with self._relationships:
+            self._record_if_new(original)
             known = alias in self._relationships.names_of(original)
             self._relationships.link_relationship(alias, original)
             if not known:
@@ -149,6 +163,9 @@ class Deployed:
     def end(self, caller: RoleInstanceID) -> None:
         """Forget the deployment, whose roles have ended, and undo its relationships."""
         self.undo_relationships(caller)
+        for name in self._created:  # a remaining name would hide a misspelling, or look like one
+            self._relationships.discard_if_unused(name)
+        self._created.clear()
         self.roles.clear()
         self.fingerprints.clear()
         self.managers.clear()

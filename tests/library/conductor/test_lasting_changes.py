@@ -10,6 +10,7 @@ import pytest
 import roleml.essentials as rml
 from roleml.core.role.types import Message
 from roleml.core.status import Status
+from roleml.library.conductor import DeploymentError
 from roleml.messaging.embedded import storing_tasks
 from tests.actors import DEADLINE_S, at, in_thread, wait_until
 from tests.library.conductor.test_conductor import Worker
@@ -18,6 +19,7 @@ from tests.library.conductor.test_later_experiments import WORKER, Lab, deploy_f
 # ruff: noqa: F811  # `lab` is a fixture
 
 HERE = "tests.library.conductor.test_lasting_changes"
+GREETER = "tests.core.actor.test_misspelt_relationships.Greeter"
 CHANGE = "call server/actor update-relationship relationship_name="
 
 
@@ -91,6 +93,29 @@ def test_changed_members_last_until_the_next_configure(lab: Lab, changes: Any, m
     lab.type(f"configure {file}")
     reboot(lab, "server")
     assert lab.members("server", "worker") == ["board1/worker", "board2/worker"]
+
+
+def test_a_relationship_without_its_removed_members_is_not_misspelt_after_a_reboot(lab: Lab) -> None:
+    lab.boot("server")
+    relationships = {"server": {"source": ["a/emitter"], "sources": ["b/emitter"]}}
+    roles = {"server": {"greeter": GREETER}}
+    lab.type(f"configure {lab.write('server', roles=roles, relationships=relationships)}")
+    lab.type(f"{CHANGE}sources op=remove instances=b/emitter")
+    reboot(lab, "server")
+    assert "greeter" in lab.made["server"].roles
+
+
+def test_the_names_of_earlier_relationships_neither_hide_nor_feign_a_misspelling(lab: Lab) -> None:
+    def configure(relationship: str) -> None:
+        relationships = {"server": {relationship: ["a/emitter"]}}
+        file = lab.write("server", roles={"server": {"greeter": GREETER}}, relationships=relationships)
+        lab.conductor.configure(str(file))
+
+    lab.boot("server")
+    configure("sources")
+    with pytest.raises(DeploymentError, match="did you mean 'source'"):
+        configure("source")
+    configure("peer")
 
 
 def test_a_member_that_was_removed_under_an_alias_is_not_admitted_for_a_moment(lab: Lab) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from concurrent.futures import Future
 from typing import Any
 
 import pytest
@@ -12,7 +13,8 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.context import Context
 from roleml.experiments.experiment import Experiment
 from roleml.simulation import run
-from tests.library.conductor.test_later_experiments import Lab, lab  # noqa: F401
+from tests.actors import DEADLINE_S, at
+from tests.library.conductor.test_later_experiments import Lab, lab, server  # noqa: F401
 
 # ruff: noqa: F811  # `lab` is a fixture
 
@@ -87,3 +89,44 @@ def test_attach_rejects_another_seed(lab: Lab) -> None:
     file = lab.write(**{**spec, "experiment": {"seed": 2}})
     with pytest.raises(ConfigError, match="board is running with another seed"):
         lab.type(f"attach {file}")
+
+
+class Sampler(rml.Role, rml.Runnable):
+    def __init__(self) -> None:
+        super().__init__()
+        self.order = random.random()
+        self.sample: Future[float] = Future()
+
+    def run(self) -> None:
+        self.sample.set_result(random.random())
+
+
+def test_boards_build_their_roles_alike_but_draw_no_sample_twice(lab: Lab) -> None:
+    def deployed_numbers(board: str) -> tuple[float, float]:
+        role = lab.made[board].roles["sampler"]
+        return role.order, role.sample.result(DEADLINE_S)
+
+    def configure(board: str) -> tuple[float, float]:  # one at a time, since they share this process
+        roles = {board: {"sampler": f"{HERE}.Sampler"}}
+        lab.conductor.configure(str(lab.write(board, roles=roles, experiment={"seed": 7})))
+        return deployed_numbers(board)
+
+    first, other = configure("board"), configure("other")
+    assert configure("board") == first
+    lab.boot("board")
+    lab.await_log("deployed the roles of board again")
+    orders, samples = zip(first, other, deployed_numbers("board"), strict=True)
+    assert set(orders) == {random.Random(7).random()}
+    assert len(set(samples)) == 3
+
+
+def test_a_role_that_is_assigned_to_a_spare_board_has_the_seed_before_and_after_a_reboot(lab: Lab) -> None:
+    lab.boot("board", saves=True)
+    lab.type(f"configure {lab.write('board', experiment={'seed': 7})}")
+    role = {"name": "server", "spec": server()["server"]["server"]}
+    lab.conductor.call_task(at("board/actor"), "assign-role", role).result(DEADLINE_S)
+    assert lab.type("call board/server fit") == 1
+    assert lab.made["board"].ctx.seed == 7
+    lab.boot("board", saves=True)
+    lab.await_log("deployed the roles of board again")
+    assert lab.type("call board/server fit") == 2
