@@ -8,13 +8,15 @@ marks its answers, and other answers are ignored.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from roleml.messaging.envelope import Address, Envelope, Kind
 
 #: The number of roles whose service calls are remembered.
 MOST_CALLEES = 10_000
+#: The services of a trainer that only read. The library's roles call some only once, and never repeat them.
+READING_SERVICES = frozenset({"get-data-size", "get-model", "get-param-kinds"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +75,8 @@ class _Callee:
     usual: dict[str, _ServiceCall] = field(default_factory=dict)
     last: _ServiceCall | None = None
     has_taken_task: bool = False
+    #: by caller and channel: the key of the last task if that was lost, and the services that it lacked
+    lost_tasks: dict[tuple[Address, str], tuple[str, Sequence[str]]] = field(default_factory=dict)
 
 
 class Preparations:
@@ -98,6 +102,17 @@ class Preparations:
     def record_task(self, target: Address) -> None:
         """Record that a role has taken a task that may depend on its services."""
         self._callee(target).has_taken_task = True
+
+    def judge_result(self, answer: Envelope, key: str, lost_services: Sequence[str]) -> Sequence[str]:
+        """Return the services that a task's result lacks, also if the role has kept it for a repeated key."""
+        lost_tasks = self._callee(answer.source).lost_tasks
+        place = answer.target, answer.channel
+        last_key, lacking = lost_tasks.pop(place, ("", ()))
+        if key == last_key:
+            lost_services = lacking or lost_services
+        if key and lost_services:
+            lost_tasks[place] = key, lost_services
+        return lost_services
 
     def forget(self, is_obsolete: Callable[[Address], bool]) -> None:
         """Forget the calls to some roles, so that no later task depends on them."""

@@ -344,6 +344,9 @@ class Requests:
             self._preparations.record_task(request.target)
             if request.preparation is not None:
                 request.lost_services = request.preparation.lost_services(answer)
+            if answer.answer is Answer.VALUE:
+                lost = self._preparations.judge_result(answer, request.key, request.lost_services)
+                request.lost_services = lost
         elif request.kind is Kind.SERVICE and answer.answer is Answer.VALUE:
             self._preparations.record_service(request.target, request.channel, answer)
 

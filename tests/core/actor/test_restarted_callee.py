@@ -52,6 +52,10 @@ class Trainer(rml.Role):
     def size(self, _: rml.RoleInstanceID) -> int:
         return 1
 
+    @rml.Service(expand=True)
+    def get_data_size(self, _: rml.RoleInstanceID) -> int:
+        return 1
+
     def state_dict(self) -> dict[str, Any]:
         return {"weight": self.weight}
 
@@ -106,6 +110,26 @@ def test_each_task_fails_until_its_preparation_is_repeated(actors: Actors) -> No
     assert site.result("train-this", weight=100) == 101
     site.call("take-unsaved", weight=100)
     assert site.result("train") == 101
+
+
+def test_a_trainer_rejoins_although_the_library_asks_for_its_size_only_once(actors: Actors) -> None:
+    site = Site(actors)
+    site.call("get-data-size")
+    site.call("take", weight=100)
+    assert site.result("train") == 101
+    site.restart()
+    site.call("take", weight=200)
+    assert site.result("train") == 201
+
+
+def test_the_key_of_a_lost_task_does_not_bring_its_wrong_result_back(actors: Actors, tmp_path: Path) -> None:
+    site = Site(actors, tmp_path)
+    site.call("take-unsaved", weight=100)
+    site.restart()
+    for _ in range(2):
+        assert outcome(site.server.call_task(TRAINER, "step", key="round 1")) == "'take-unsaved'"
+        site.call("take-unsaved", weight=100)
+    assert outcome(site.server.call_task(TRAINER, "step", key="round 1 again")) == 101
 
 
 def test_a_service_after_the_first_task_prepares_the_next_one(actors: Actors) -> None:
