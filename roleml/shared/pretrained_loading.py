@@ -53,9 +53,7 @@ class _GuardingLoader(SourceFileLoader):
 def _guard(module: ModuleType) -> None:
     cls = module.PreTrainedModel
     cls.from_pretrained = classmethod(_in_turns(cls.from_pretrained.__func__))
-    cls.post_init = _in_turns(
-        cls.post_init
-    )  # it ties the weights of a model that is made from a configuration
+    cls.post_init = _in_turns(cls.post_init)  # it ties the weights of a model made from a configuration
 
 
 def _in_turns(method: Callable[..., Any]) -> Callable[..., Any]:
