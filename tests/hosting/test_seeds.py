@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import roleml.essentials as rml
+from roleml.core.builders.actor import RunActorBuilder
 from roleml.experiments.checks.launches import read_launches
 from roleml.hosting.foreground import prepare
 from roleml.simulation import Experiment
@@ -90,9 +91,16 @@ def test_a_resumed_actor_keeps_the_seeds_with_which_it_began() -> None:
     assert seeds_of(config) == (13, 23)
 
 
-def test_an_actor_that_began_without_the_seeds_of_its_objects_resumes_without_them(monkeypatch) -> None:
-    config = {"profiles": [actor(checkpoint="saved", resume=True)], "experiment": {"seed": 3}}
-    with monkeypatch.context() as like_earlier_release:
-        like_earlier_release.setattr("roleml.hosting.seeds.with_object_seeds", lambda launch: launch)
-        assert seeds_of(config) == (10, 20)
-    assert [seeds_of(config), seeds_of(config)] == [(10, 20)] * 2
+def test_all_actors_keep_the_defaults_in_a_run_that_has_begun_with_them() -> None:
+    def seeds_in_list(*names: str, resume: bool = True) -> tuple[int, int]:
+        profiles = [actor(name, checkpoint="saved", resume=resume) for name in names]
+        return seeds_of({"profiles": profiles, "experiment": {"seed": 3}})
+
+    builder = RunActorBuilder()  # like 1.5.0, it saves no settings
+    builder.load_config(actor(checkpoint="saved", seed=3))
+    with builder.build() as old:
+        old.start()
+        old.save_checkpoint()
+    with pytest.raises(rml.CheckpointError, match="--resume"):
+        seeds_in_list("a", "b", resume=False)
+    assert [seeds_in_list(*names) for names in ("ab", "ba", "ab")] == [(10, 20)] * 3
