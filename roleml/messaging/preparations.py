@@ -1,8 +1,7 @@
 """The service calls that prepare a caller's tasks, and whether a restart of the callee has lost them.
 
-A caller cannot see what a service changes. So a task counts as prepared by the services that preceded the
-first task to its role, and by the last service before it. Only a role with a task that is not self-contained
-marks its answers, and other answers are ignored.
+Nobody can see what a service changes. So each call counts, except a query: one that sends nothing, and gets a
+value. Only a role with a task that is not self-contained marks its answers, and other answers are ignored.
 """
 
 from __future__ import annotations
@@ -15,8 +14,6 @@ from roleml.messaging.envelope import Address, Envelope, Kind
 
 #: The number of roles whose service calls are remembered.
 MOST_CALLEES = 10_000
-#: The services of a trainer that only read. The library's roles call some only once, and never repeat them.
-READING_SERVICES = frozenset({"get-data-size", "get-model", "get-param-kinds"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +38,7 @@ class _ServiceCall:
     channel: str
     #: the mark of the process that has answered it
     process: int
-    #: Checkpoints with a higher number have its effects.
+    #: Checkpoints with a higher number have its effects. It is infinite once a task has found them lost.
     checkpoint: float
 
     def is_lost(self, task_answer: Envelope) -> bool:
@@ -56,24 +53,21 @@ class _ServiceCall:
 class Preparation:
     """The service calls on which a task may depend."""
 
-    #: the calls of the services that preceded the first task
-    usual: tuple[_ServiceCall, ...]
-    last: _ServiceCall
+    calls: tuple[_ServiceCall, ...]
 
     def lost_services(self, task_answer: Envelope) -> list[str]:
         """Return the services whose effects are missing in the process that has answered the task."""
-        # In a role with checkpoints, a service that is not saved and follows a task is meant to only read.
-        calls = self.usual if task_answer.checkpoint else (*self.usual, self.last)
-        return sorted({call.channel for call in calls if call.is_lost(task_answer)})
+        return [call.channel for call in self.calls if call.is_lost(task_answer)]
 
 
 @dataclass(slots=True)
 class _Callee:
     """The calls to one role."""
 
-    #: by service; after the first task, no service is added
-    usual: dict[str, _ServiceCall] = field(default_factory=dict)
-    last: _ServiceCall | None = None
+    #: by service
+    calls: dict[str, _ServiceCall] = field(default_factory=dict)
+    #: the services that were called before the first task
+    required: set[str] = field(default_factory=set)
     has_taken_task: bool = False
     #: by caller and channel: the key of the last task if that was lost, and the services that it lacked
     lost_tasks: dict[tuple[Address, str], tuple[str, Sequence[str]]] = field(default_factory=dict)
@@ -88,16 +82,23 @@ class Preparations:
     def of_next_task(self, target: Address) -> Preparation | None:
         """Return what has prepared a task that is sent now, or None if no service has been called."""
         callee = self._callees.get(target)
-        if callee is None or callee.last is None:
-            return None
-        return Preparation(tuple(callee.usual.values()), callee.last)
+        return Preparation(tuple(callee.calls.values())) if callee and callee.calls else None
 
     def record_service(self, target: Address, channel: str, answer: Envelope) -> None:
-        """Record that a service has returned."""
+        """Record that a service has returned.
+
+        A service that was first called after a task may serve to fetch results, so that nobody repeats it
+        while the tasks fail. Once its loss has been reported, any new call therefore replaces it.
+        """
         callee = self._callee(target)
-        callee.last = _ServiceCall(channel, answer.sequence, answer.checkpoint)
-        if channel in callee.usual or not callee.has_taken_task:
-            callee.usual[channel] = callee.last
+        if not callee.has_taken_task:
+            callee.required.add(channel)
+        callee.calls = {
+            name: call
+            for name, call in callee.calls.items()
+            if name in callee.required or call.checkpoint != math.inf
+        }
+        callee.calls[channel] = _ServiceCall(channel, answer.sequence, answer.checkpoint)
 
     def record_task(self, target: Address) -> None:
         """Record that a role has taken a task that may depend on its services."""

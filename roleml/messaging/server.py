@@ -89,6 +89,12 @@ def _describe_plainly(error: BaseException) -> Failure:
     return Failure(FailureKind.FAILED, str(error), type(error).__name__, "")
 
 
+class _QueryResult(NamedTuple):
+    """The value of a service call that has sent nothing. Such a call prepares no task."""
+
+    value: Any
+
+
 class Server:
     """The handlers of one actor, and the requests of other actors that are not answered yet.
 
@@ -400,7 +406,9 @@ class Server:
         )
         job = self.accept[kind](request)
         if kind is not Kind.TASK:
-            return self.run(request, job, started)
+            may_be_query = kind is Kind.SERVICE and target[1] in self.answer_marks and not any(content)
+            value = self.run(request, job, started)
+            return _QueryResult(value) if may_be_query and value is not None else value
         if not self._transport.keeps_tasks:
             self._report_accepted(envelope)
             return self.run(request, job, started)
@@ -429,6 +437,9 @@ class Server:
     ) -> None:
         if self._silent or (to.kind is Kind.TASK and (to.source[0], to.id) not in self._tasks):
             return
+        is_query = type(content) is _QueryResult
+        if is_query:
+            content = content.value
         remark = ""
         if type(content) is Remarked:
             content, remark = content
@@ -443,7 +454,7 @@ class Server:
             note = Note(to.note.purpose)
         marks = self.answer_marks.get(to.target[1])
         mark, checkpoint = 0, 0
-        if marks and (to.kind, to.channel) in marks.channels:
+        if marks and not is_query and (to.kind, to.channel) in marks.channels:
             mark, checkpoint = marks.process, to.checkpoint
         process = ""
         if to.incarnation:

@@ -97,7 +97,9 @@ RINGS = {
         "Source.unmet",
         "MissedEvents.ended",
         "Preparations._callees",
-        "_Callee.usual",
+        "_Callee.calls",
+        "_Callee.required",
+        "_Callee.lost_tasks",
     ),
 }
 #: Tables that vary all the time: timers (pika keeps cancelled ones until they are due), and callbacks of

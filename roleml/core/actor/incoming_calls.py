@@ -35,7 +35,7 @@ from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.envelope import NOT_STARTED, STOPPING, Address, Kind, with_remark
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
-from roleml.messaging.preparations import READING_SERVICES, AnswerMarks
+from roleml.messaging.preparations import AnswerMarks
 from roleml.messaging.server import Job, NotTakenError, Request
 from roleml.shared.executors import Started
 from roleml.shared.forks import REMEDY, warn_once_among_siblings
@@ -118,9 +118,7 @@ class IncomingCalls:
             if not declarations_of(cls).of(method).self_contained
         ]
         if tasks:
-            services = [
-                (Kind.SERVICE, channel) for channel in cls.services if channel not in READING_SERVICES
-            ]
+            services = [(Kind.SERVICE, channel) for channel in cls.services]
             last_checkpoint = partial(self._checkpoints.last_number, name)
             self._mailbox.server.answer_marks[name] = AnswerMarks(
                 channels=frozenset([*tasks, *services]),

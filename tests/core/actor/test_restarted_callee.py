@@ -53,8 +53,12 @@ class Trainer(rml.Role):
         return 1
 
     @rml.Service(expand=True)
-    def get_data_size(self, _: rml.RoleInstanceID) -> int:
-        return 1
+    def fetch(self, _: rml.RoleInstanceID, number: int) -> int:
+        return self.weight
+
+    @rml.Service(expand=True)
+    def reset(self, _: rml.RoleInstanceID) -> None:
+        self.weight = 100
 
     def state_dict(self) -> dict[str, Any]:
         return {"weight": self.weight}
@@ -103,7 +107,7 @@ def test_each_task_fails_until_its_preparation_is_repeated(actors: Actors) -> No
     site = Site(actors)
     site.call("take-unsaved", weight=100)
     site.restart()
-    site.call("size")  # another service does not bring the weight back, nor does a failed call
+    site.call("fetch", number=1)  # another service does not bring the weight back, nor does a failed call
     with pytest.raises(rml.HandlerError):
         site.call("take-unsaved", weight=-1)
     assert [site.result("train") for _ in range(2)] == ["'take-unsaved'"] * 2
@@ -112,9 +116,9 @@ def test_each_task_fails_until_its_preparation_is_repeated(actors: Actors) -> No
     assert site.result("train") == 101
 
 
-def test_a_trainer_rejoins_although_the_library_asks_for_its_size_only_once(actors: Actors) -> None:
+def test_a_query_need_not_be_repeated(actors: Actors) -> None:
     site = Site(actors)
-    site.call("get-data-size")
+    site.call("size")
     site.call("take", weight=100)
     assert site.result("train") == 101
     site.restart()
@@ -132,26 +136,32 @@ def test_the_key_of_a_lost_task_does_not_bring_its_wrong_result_back(actors: Act
     assert outcome(site.server.call_task(TRAINER, "step", key="round 1 again")) == 101
 
 
-def test_a_service_after_the_first_task_prepares_the_next_one(actors: Actors) -> None:
-    site = Site(actors)
-    assert site.result("train") == 1
-    site.call("take", weight=100)
-    site.restart()
-    assert site.result("train") == "'take'"
-
-
 @pytest.mark.parametrize("has_checkpoints", [False, True])
-def test_a_service_that_fetches_a_result_need_not_be_repeated(
-    actors: Actors, tmp_path: Path, has_checkpoints: bool
+@pytest.mark.parametrize(("service", "args"), [("take-unsaved", {"weight": 100}), ("reset", {})])
+def test_a_service_after_the_first_task_prepares_the_next_ones(
+    actors: Actors, tmp_path: Path, has_checkpoints: bool, service: str, args: dict[str, int]
 ) -> None:
     site = Site(actors, tmp_path if has_checkpoints else None)
+    assert site.result("step") == 1
+    site.call(service, **args)
+    site.restart()
+    site.call("fetch", number=1)
+    assert [site.result("step") for _ in range(2)] == [repr(service)] * 2
+    site.call(service, **args)
+    assert site.result("step") == 101
+
+
+def test_a_service_that_fetches_results_costs_only_one_round(actors: Actors) -> None:
+    site = Site(actors)
     site.call("take", weight=100)
     assert site.result("step") == 101
-    site.call("size")
+    site.call("fetch", number=1)
     site.restart()
-    if not has_checkpoints:
-        site.call("take", weight=101)
-    assert site.result("step") == 102
+    results = []
+    for _ in range(2):
+        site.call("take", weight=200)
+        results.append(site.result("step"))
+    assert results == ["'fetch'", 201]
 
 
 @pytest.mark.parametrize("service", ["take", "take-and-save"])
