@@ -178,7 +178,7 @@ class Worker(rml.Role):
 def learner_process(folder, early_version=None):
     """Yield a learner that is past its gate, with its new worker and the gate. Then let its actor crash."""
     learner, worker, actors = Learner(), Worker(), Actors()
-    roles = {"learner": learner, "worker": worker}
+    roles = {"worker": worker, "learner": learner}  # a member that starts later may get a value twice
     actor = actors.make("center", roles, cls=RunActor, relationships={"worker": ["center/worker"]})
     book = RunBook(folder, ["center"], ().__contains__)
     gate = RunGate(actor, roles, folder, book, lambda _: None)
