@@ -223,6 +223,20 @@ class MemberStatesContract:
         role.policy.publish({"version": 2})
         assert result(role.workers.submit("square", {"n": 3})) == 9
 
+    def test_jobs_fail_although_each_value_is_replaced_before_its_handler_fails(self, actors):
+        role = boss(actors, "a")
+
+        class Outpaced(Worker):
+            def adopt(self, _, version, weights=()):
+                role.policy.publish({"version": version + 1})
+                raise MemoryError("no room for the model")
+
+        role.policy.publish({"version": 1})
+        future = role.workers.submit("square", {"n": 3})
+        worker = actors.start("a", {"worker": Outpaced(holds=False)})
+        assert error_of(future).remote_type == "MemoryError"
+        worker.stop()
+
     @pytest.mark.usefixtures("quick_offers")
     def test_a_session_ends_if_its_member_cannot_take_the_value(self, actors):
         sick = start_flaky(actors, "sick", 0)

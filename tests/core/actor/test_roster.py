@@ -12,7 +12,7 @@ from roleml.core.actor.senders.invariants import broken_invariants
 from roleml.core.actor.senders.job_queue import Standing
 from roleml.core.actor.senders.member import FAILING, Presence, Uptake
 from roleml.core.actor.senders.outlet import Identity
-from roleml.core.actor.senders.recipients import OFFER_PAUSES_S, Recipients
+from roleml.core.actor.senders.recipients import MOST_LATE_FAILURES, OFFER_PAUSES_S, Recipients
 from roleml.core.actor.senders.roster import RESTS_S, RETURN_S, Roster
 from roleml.core.context import RoleInstanceID
 from roleml.messaging.envelope import Kind
@@ -184,6 +184,20 @@ def test_a_new_value_needs_no_pause_and_voids_the_timers_of_the_old_one():
     world.deliver(A, fails=True)
     old_timer()
     assert (world.state(A), world.value.due) == ((Uptake.UNABLE, Standing.UNABLE), {})
+
+
+def test_no_job_waits_for_ever_for_a_member_that_fails_more_slowly_than_values_are_published():
+    world = World(A)
+    world.publish()
+    for failures in range(1, MOST_LATE_FAILURES + 2):
+        delivery = world.send(A)
+        world.publish()
+        world.answer(delivery, fails=True)
+        world.publish()
+        is_unable = world.state(A) == (Uptake.OUTPACED, Standing.UNABLE)
+        assert is_unable == (failures >= MOST_LATE_FAILURES)
+    world.deliver(A)
+    assert world.state(A) == (Uptake.CURRENT, Standing.READY)
 
 
 def test_a_large_value_passes_through_its_states():

@@ -44,6 +44,8 @@ class Uptake(StrEnum):
     """It is behind, and its handler has a large value."""
     UNPROVEN = auto()
     """It has yet to answer the latest value, and has taken none since it was admitted, or last failed."""
+    OUTPACED = auto()
+    """It has yet to answer the latest value, and keeps failing to take values that are outdated by then."""
     FAILED = auto()
     """It has failed to take the latest value, and is offered it again."""
     UNABLE = auto()
@@ -68,11 +70,12 @@ PUBLISHED: Event[Uptake] = {U.CURRENT: U.BEHIND, U.FAILED: U.UNPROVEN, U.UNABLE:
 LARGE_VALUE_DUE: Event[Uptake] = dict.fromkeys([U.BEHIND, U.LOADING], U.DOWNLOADING)
 LARGE_VALUE_ARRIVED: Event[Uptake] = dict.fromkeys([U.BEHIND, U.DOWNLOADING], U.LOADING)
 #: the states in which a member owes a first answer to the latest value, and those in which that was an error
-LACKING = frozenset([U.BEHIND, U.DOWNLOADING, U.LOADING, U.UNPROVEN])
+LACKING = frozenset([U.BEHIND, U.DOWNLOADING, U.LOADING, U.UNPROVEN, U.OUTPACED])
 FAILING = frozenset([U.FAILED, U.UNABLE])
 TOOK_LATEST: Event[Uptake] = dict.fromkeys(LACKING | FAILING, U.CURRENT)
 TOOK_OLDER: Event[Uptake] = dict.fromkeys(LACKING, U.BEHIND)
 FAILED_OLDER: Event[Uptake] = dict.fromkeys(LACKING, U.UNPROVEN)
+FAILED_OLDER_IN_A_ROW: Event[Uptake] = dict.fromkeys(LACKING, U.OUTPACED)
 FAILED_LATEST: Event[Uptake] = dict.fromkeys(LACKING, U.FAILED)
 FAILED_LATEST_IN_A_ROW: Event[Uptake] = dict.fromkeys(LACKING | FAILING, U.UNABLE)
 
@@ -85,6 +88,7 @@ STANDINGS = {
     U.ABSENT: Standing.HELD,
     U.UNPROVEN: Standing.HELD,
     U.FAILED: Standing.HELD,
+    U.OUTPACED: Standing.UNABLE,
     U.UNABLE: Standing.UNABLE,
 }
 
@@ -121,6 +125,8 @@ class Copy:
     failure: Pending | None = None
     #: counts its failed attempts at the latest value
     offers: int = 0
+    #: counts its last attempts that have failed, each after a newer value was published
+    late_failures: int = 0
     #: with ``changes=True``: the version on which changes can build, and the process that keeps it
     base: int = 0
     process_of_base: str = ""
@@ -173,9 +179,9 @@ class Member:
         return max(standing, Standing.RESTING if setbacks.is_resting else Standing.SUSPECT)
 
     def inability(self) -> tuple[str, Pending] | None:
-        """Return the title of a value for which this member is `UNABLE`, and the failed task."""
+        """Return the title of a value for which this member's standing is `UNABLE`, and the failed task."""
         for title, copy in self.copies.items():
-            if copy.state is Uptake.UNABLE and copy.failure is not None:
+            if STANDINGS[copy.state] is Standing.UNABLE and copy.failure is not None:
                 return title, copy.failure
         return None
 

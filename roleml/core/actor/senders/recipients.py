@@ -9,7 +9,16 @@ from collections.abc import Callable, Container
 from functools import partial
 
 from roleml.core.actor.senders import member as events
-from roleml.core.actor.senders.member import FAILING, LACKING, STANDINGS, Delivery, Event, Member, Uptake
+from roleml.core.actor.senders.member import (
+    FAILING,
+    LACKING,
+    STANDINGS,
+    Copy,
+    Delivery,
+    Event,
+    Member,
+    Uptake,
+)
 from roleml.core.actor.senders.outlet import Identity, identity_in
 from roleml.core.actor.senders.roster import Listener, Roster, nth_or_last
 from roleml.core.context import RoleInstanceID
@@ -17,6 +26,8 @@ from roleml.messaging.requests import Pending
 
 #: The first pauses before a member that has failed to take the latest value is offered it again.
 OFFER_PAUSES_S = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 300.0)
+#: After this many failures in a row at outdated values, no job waits for a member to try the next value.
+MOST_LATE_FAILURES = 3
 
 
 class Recipients(Listener):
@@ -121,19 +132,10 @@ class Recipients(Listener):
             member.identity = answering
         is_from_present_role = not delivery.version_at_return or _is_present(member, answering)
         if is_from_present_role and delivery.version >= delivery.version_at_return:  # else it stays unproven
-            is_latest = delivery.version == self.version
-            has_failed_before = copy.failure is not None
-            copy.failure = None if has_taken else task
-            if not is_latest:
-                self._apply(member, events.TOOK_OLDER if has_taken else events.FAILED_OLDER)
-            elif has_taken:
-                self._apply(member, events.TOOK_LATEST)
-            else:
-                self._apply(
-                    member, events.FAILED_LATEST_IN_A_ROW if has_failed_before else events.FAILED_LATEST
-                )
-        if copy.state in FAILING:
+            self._apply(member, _record_attempt(copy, task, is_latest=delivery.version == self.version))
+        if not has_taken:
             self._roster.end_rests_if_all_fail()
+        if copy.state in FAILING:
             pause_s = nth_or_last(OFFER_PAUSES_S, copy.offers)
             copy.offers += 1
             self._roster.after(pause_s, partial(self._offer_again, member, task))
@@ -163,7 +165,7 @@ class Recipients(Listener):
 
     def admit(self, member: Member) -> None:
         copy = member.copies[self.title]
-        copy.failure, copy.offers = None, 0
+        copy.failure, copy.offers, copy.late_failures = None, 0, 0
         delivery = copy.delivery
         has_latest = copy.version == self.version and _is_present(member, copy.holder)
         if not self.version or (has_latest and delivery is None):
@@ -188,6 +190,18 @@ class Recipients(Listener):
     def drop(self, member: Member) -> None:
         if (delivery := member.copies[self.title].delivery) is not None:
             self._cancel(delivery)
+
+
+def _record_attempt(copy: Copy, task: Pending, *, is_latest: bool) -> Event[Uptake]:
+    """Record whether a member has taken a value, and return the event for that."""
+    has_taken, has_failed_before = task.error is None, copy.failure is not None
+    copy.failure = None if has_taken else task
+    copy.late_failures = 0 if has_taken or is_latest else copy.late_failures + 1
+    if has_taken:
+        return events.TOOK_LATEST if is_latest else events.TOOK_OLDER
+    if is_latest:
+        return events.FAILED_LATEST_IN_A_ROW if has_failed_before else events.FAILED_LATEST
+    return events.FAILED_OLDER if copy.late_failures < MOST_LATE_FAILURES else events.FAILED_OLDER_IN_A_ROW
 
 
 def _is_present(member: Member, identity: Identity | None) -> bool:
