@@ -73,6 +73,11 @@ class Request(NamedTuple):
     #: for a control, a job or a latest value of another actor: the id of the sending process
     incarnation: str = ""
 
+    @property
+    def is_pool_job(self) -> bool:
+        """True if a `WorkerPool` of another actor has sent it."""
+        return self.cancellation is not None and self.cancellation.owner != ""
+
 
 #: Admits a request, or raises. The returned job calls ``started()`` and then the handler.
 Accept = Callable[[Request], Job]

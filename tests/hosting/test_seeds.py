@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,9 @@ import pytest
 import roleml.essentials as rml
 from roleml.experiments.checks.launches import read_launches
 from roleml.hosting.foreground import prepare
+from roleml.hosting.launch import Launch
 from roleml.simulation import Experiment
+from tests.actors import DEADLINE_S, Actors
 
 
 @dataclass
@@ -96,3 +99,44 @@ def test_an_actor_that_began_without_the_seeds_of_its_objects_resumes_without_th
         like_earlier_release.setattr("roleml.hosting.seeds.with_object_seeds", lambda launch: launch)
         assert seeds_of(config) == (10, 20)
     assert [seeds_of(config), seeds_of(config)] == [(10, 20)] * 2
+
+
+class Sampler(rml.Role):
+    def state_dict(self) -> dict[str, int]:
+        return {}
+
+    def load_state_dict(self, state: dict[str, int]) -> None:
+        pass
+
+    @rml.Task(expand=True)
+    def draw(self, _: rml.RoleInstanceID) -> float:
+        return random.random()
+
+    @rml.Task(expand=True, checkpoint=True)
+    def save(self, _: rml.RoleInstanceID) -> None:
+        pass
+
+
+class Estimator(rml.Role):
+    samplers = rml.WorkerPool("sampler")
+
+
+@pytest.mark.parametrize("is_job", [True, False])
+def test_a_resumed_worker_draws_new_numbers_for_a_pool_but_repeats_another_task(is_job: bool) -> None:
+    draws = []
+    for is_first in (True, False, False):
+        actors, estimator = Actors(), Estimator()
+        actors.start("lab", {"estimator": estimator}, relationships={"sampler": ["a/sampler"]})
+        roles = {"sampler": f"{__name__}.Sampler"}
+        config = {"name": "a", "seed": 3, "checkpoint": "saved", "resume": True, "roles": roles}
+        worker: Any = prepare(Launch(config, broker=actors.broker))
+        worker.start()
+        try:
+            if is_first:
+                estimator.call_task("sampler", "save").result(DEADLINE_S)
+            task = estimator.samplers.submit("draw") if is_job else estimator.call_task("sampler", "draw")
+            draws.append(task.result(DEADLINE_S))
+        finally:
+            worker.kill()
+            actors.stop()
+    assert len(set(draws)) == (3 if is_job else 1)

@@ -30,6 +30,7 @@ from roleml.core.logs import warn_once
 from roleml.core.role.types import Stateful
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError, EncodeError
+from roleml.messaging.server import Request
 from roleml.shared.accounting.scopes import current_scope
 from roleml.shared.errors import RoleMLError
 from roleml.shared.files_in_use import delete_file
@@ -163,6 +164,18 @@ class Checkpoints:
     def discard_generators(self) -> None:
         """Let `restore` leave the random number generators of this process as they are."""
         self._random = {}
+
+    def run_with_new_numbers(self, request: Request, work: Callable[[], Any]) -> Any:
+        """Run a handler. Before the first job of a pool, replace the restored generators by new ones.
+
+        The pool may have kept the results that an earlier process has drawn since its checkpoint.
+        """
+        if self._random and request.is_pool_job:
+            with rng_state.exclusive():
+                if self._random:  # another job may have been first
+                    rng_state.seed(rng_state.secret_seed())
+                    self.discard_generators()
+        return work()
 
     def close(self) -> None:
         """Make no more checkpoints. Handlers that still run were abandoned, and may fail because of it."""

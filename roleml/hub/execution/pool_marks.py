@@ -42,7 +42,7 @@ class PoolMarks:
 
     def run_handler(self, request: Request, work: Callable[[], Any]) -> Any:
         """Run a handler, and leave the marks if it serves a job. A full disk does not fail the job."""
-        if request.cancellation is None or not request.cancellation.owner:
+        if not request.is_pool_job:
             return work()
         self._count_jobs(+1)
         try:
