@@ -56,7 +56,8 @@ class GossipAggregator(rml.Role):
             try:
                 self.call(peer, "accept-gossip", payloads={"data": data})
             except rml.HandlerError as error:
-                self.logger.info("%s has not taken the model: %s", peer, error)
+                log = self.logger.info if error.lost else self.logger.warning
+                log("%s has not taken the model: %s", peer, error)
             else:
                 return
 
