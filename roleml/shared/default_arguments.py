@@ -29,11 +29,12 @@ def with_run_seed(config: Any, seed: int) -> Any:
 
 
 def with_model_seed(config: Any, seed: int) -> Any:
-    """Do the same as `with_run_seed`, but only for the elements and options with "model" in their name."""
+    """Do the same as `with_run_seed`, but only for models: by the name of their key, or by their class."""
 
     def add_seed(target: Any, arguments: Mapping[str, Any], key: Any) -> Mapping[str, Any]:
-        """Return the arguments for `target`, with a seed if `key` names a model."""
-        return _with_seed(target, arguments, seed) if "model" in str(key) else arguments
+        """Return the arguments for `target`, with a seed if it is a model."""
+        is_model = "model" in str(key) or hasattr(target, "set_params") or hasattr(target, "forward")
+        return _with_seed(target, arguments, seed) if is_model else arguments
 
     return ArgumentRewriter(add_seed).rewrite(config)
 

@@ -15,6 +15,7 @@ from roleml.core.builders.actor import RunActorBuilder
 from roleml.experiments.checks.launches import read_launches
 from roleml.hosting.foreground import prepare
 from roleml.hosting.launch import Launch
+from roleml.shared.default_arguments import with_model_seed
 from roleml.simulation import Experiment
 from tests.actors import DEADLINE_S, Actors
 
@@ -148,3 +149,8 @@ def test_a_resumed_worker_draws_new_numbers_for_a_pool_but_repeats_another_task(
             worker.kill()
             actors.stop()
     assert len(set(draws)) == (3 if is_job else 1)
+
+
+def test_a_model_follows_the_actors_seed_whatever_its_element_is_called() -> None:
+    config = with_model_seed({"impl": {"net": "mlp", "rows": f"{__name__}.Rows"}}, 5)["impl"]
+    assert (config["net"]["constructor_args"], config["rows"]) == ({"seed": 5}, f"{__name__}.Rows")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import queue
+import random
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -327,6 +328,14 @@ class Searcher(rml.Role, rml.Runnable):
 
     def run(self):
         write_with_time(self.workers.submit("wait", {"seconds": 100}).exception())
+
+
+class Sampler(rml.Role, rml.Runnable):
+    needs_no_checkpoint = True
+
+    def run(self):
+        write(random.random())
+        time.sleep(5)
 
 
 class StartTeller(rml.Role, rml.Runnable):

@@ -47,6 +47,12 @@ def test_each_restart_has_the_next_start_number():
     assert diary() == ["0", "1", "2"]
 
 
+def test_a_restarted_run_method_draws_new_numbers():
+    profile = {"name": "device", "roles": {"device": f"{ROLES}.Sampler"}}
+    run(experiment(profile, seed=3, devices={"device": {"running": [[0, 1], [2, 3], [4, 5], [6, None]]}}))
+    assert len(set(diary())) == 4
+
+
 # stored tasks
 
 

@@ -144,6 +144,10 @@ class Checkpoints:
         """
         return list(self._survived)
 
+    def has_saved(self, name: str) -> bool:
+        """Return True if the file has data of a role."""
+        return name in self._kept
+
     def last_number(self, name: str) -> int:
         """Return the number of a role's last checkpoint, or 0. Numbers also grow across processes."""
         return self._last_numbers.get(name, 0)

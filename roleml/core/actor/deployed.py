@@ -43,6 +43,8 @@ class DeploymentState(TypedDict):
     ended: list[str]
     #: by the name under which a new role would continue from the checkpoint: the `checksum` at its saving
     saved: dict[str, str | None]
+    #: the deployed roles that are running, and have a checkpoint
+    saving: list[str]
     #: the checksum of the file that is deployed to this process
     checksum: str | None
     #: the seed that is deployed to this process

@@ -40,6 +40,14 @@ class Leftovers:
             f"settings to resume. To start afresh, use {self._command('fresh')}"
         )
 
+    def describe_partial_resume(self, resumed: Iterable[str], running: Iterable[str]) -> str:
+        """Return the error for a deployment in which only the roles of restarted actors would continue."""
+        return (
+            f"{some_of(sorted(resumed), MOST_NAMES)} would continue from a checkpoint, but "
+            f"{some_of(sorted(running), MOST_NAMES)} would begin afresh. To continue the run, use 'attach' "
+            f"instead. To start afresh, use {self._command('fresh')}"
+        )
+
     def find_old_code(self, modules: Mapping[str, Mapping[str, ModuleState]]) -> list[tuple[str, str]]:
         """Record the modules of some actors. Describe each that differs between any actors, or is outdated.
 

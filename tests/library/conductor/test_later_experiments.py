@@ -462,6 +462,20 @@ def test_a_stored_task_runs_only_if_its_own_file_continues(
         assert lab.type("call server/server fit") == steps
 
 
+def test_a_run_is_not_resumed_on_only_its_restarted_actors(lab: Lab) -> None:
+    for name in ("server", "board"):
+        lab.boot(name, saves=True)
+    file = lab.write("server", "board", roles={"server|board": server()["server"]})
+    lab.type(f"configure {file}")
+    assert [lab.type(f"call {name}/server fit") for name in ("server", "board")] == [1, 1]
+    lab.start_conductor()
+    lab.boot("board", saves=True)
+    with pytest.raises(ConfigError, match=r"board/server would continue .* server/server would begin afresh"):
+        lab.type(f"configure {file}")
+    lab.type(f"attach {file}")
+    assert [lab.type(f"call {name}/server fit") for name in ("server", "board")] == [2, 2]
+
+
 def test_fresh_drops_stored_tasks_and_builds_each_role_once(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
