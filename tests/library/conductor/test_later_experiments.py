@@ -472,6 +472,7 @@ def test_a_run_is_not_resumed_on_only_its_restarted_actors(lab: Lab) -> None:
     lab.boot("board", saves=True)
     with pytest.raises(ConfigError, match=r"board/server would continue .* server/server would begin afresh"):
         lab.type(f"configure {file}")
+    lab.start_conductor()
     lab.type(f"attach {file}")
     assert [lab.type(f"call {name}/server fit") for name in ("server", "board")] == [2, 2]
 
