@@ -195,3 +195,7 @@ def test_a_damaged_note_is_named(text: str) -> None:
     write(NOTE, text)
     with pytest.raises(CommandError, match=f"{NOTE} is damaged; delete it"):
         Saved.read(Path())
+
+
+def test_a_long_double_is_stored_as_a_number() -> None:
+    assert plain([np.longdouble(0.5), np.clongdouble(1j)]) == [0.5, "1j"]
