@@ -18,7 +18,7 @@ MOST_CALLEES = 10_000
 
 @dataclass(frozen=True, slots=True)
 class AnswerMarks:
-    """What the answers of a role say about its process and its checkpoints. See `Envelope`."""
+    """The numbers by which a role's answers name its process and its checkpoints. See `Envelope`."""
 
     #: the role's services, and its tasks that may depend on them
     channels: frozenset[tuple[Kind, str]]
