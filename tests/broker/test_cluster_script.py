@@ -59,6 +59,7 @@ def ports_for_three() -> int:
             return port
 
 
+@pytest.mark.long
 @pytest.mark.broker
 def test_three_nodes_form_a_cluster_that_outlives_one_of_them(folder: Path, broker_server: Server) -> None:
     where = broker_server.root or broker_server.programs

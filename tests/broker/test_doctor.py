@@ -189,6 +189,7 @@ def test_fault_8_the_size_limit_of_messages_is_below_that_of_chunks(doctor: Doct
         managed.evaluate(limit.format(before))
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("definition", "loses"),
     [

@@ -111,6 +111,7 @@ def test_a_broker_that_does_not_start_is_explained_and_leaves_no_process(
     assert PrivateBroker(broker.folder).running() is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "script",
     ["erlang:halt(1).", pytest.param("no_such_module:call().", marks=pytest.mark.long)],

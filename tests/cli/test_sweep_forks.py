@@ -182,6 +182,7 @@ def test_a_replay_has_the_times_ids_and_secrets_of_a_forked_run(
     assert forked == facts_in(output) | {"is_forked": CAN_FORK}
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     "at_start",
     [
@@ -223,6 +224,7 @@ def have_ended(processes: list[psutil.Process]) -> bool:
     return all(map(has_ended, processes))
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("clock", ["real", pytest.param("virtual", marks=pytest.mark.extra)])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_the_runs_and_the_servers_end_with_their_sweep(tmp_path: Path, clock: str, number: int) -> None:

@@ -445,6 +445,7 @@ def test_the_weights_stay_the_same_if_a_trainer_is_killed_and_restarted(
     assert federation.finish() == [ROUNDS - FAULTY_ROUND, ROUNDS]
 
 
+@pytest.mark.long
 def test_the_weights_stay_the_same_if_the_broker_restarts(breakable_node, breakable_url, stack, shares):
     federation = Federation(stack, breakable_url, shares)
     federation.begin_and_freeze_node1(breakable_node)

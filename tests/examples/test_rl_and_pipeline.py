@@ -129,6 +129,7 @@ def test_the_learner_reaches_its_goal_with_a_slow_worker_and_a_killed_one(tmp_pa
     assert (tmp_path / "run" / "rl.png").stat().st_size > 10_000
 
 
+@pytest.mark.long
 def test_the_learner_continues_with_its_last_version(tmp_path):
     crash = "devices={center: {running: [[0, 6], [7, null]]}}"
     curves_at_goal(tmp_path, simulate(tmp_path, RL, "--checkpoint", "saved", "--set", crash))
@@ -137,6 +138,7 @@ def test_the_learner_continues_with_its_last_version(tmp_path):
     assert crashed_actors([tmp_path / "run"]) == {"center"}
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("seeds", SEEDS)
 def test_the_learner_reaches_its_goal_although_each_actor_crashes(tmp_path, seeds):
@@ -280,6 +282,7 @@ def final_text(output):
     return ast.literal_eval(re.search(r"['\"]The history.*", output)[0])
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("attention", ["sdpa", "eager"])
 def test_the_pipeline_gives_the_whole_models_text_although_a_replica_and_the_head_are_killed(
@@ -355,6 +358,7 @@ def test_the_reader_prints_each_position_once_and_in_order(capsys):
     assert shown_tokens(capsys.readouterr().out)[1] == ["a", "b", "c"]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("seeds", SEEDS)
 def test_the_reader_gets_each_token_once_although_each_actor_crashes(tmp_path, seeds):

@@ -42,6 +42,7 @@ def test_short_histories_break_no_rule_unless_bugs_are_planted(breakable_node, t
     assert found <= violated_rules(flawed)
 
 
+@pytest.mark.long
 @pytest.mark.cold_starts
 @pytest.mark.timeout(600)
 def test_restarts_with_other_code_break_no_rule(breakable_node, tmp_path: Path) -> None:

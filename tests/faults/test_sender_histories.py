@@ -125,6 +125,7 @@ def simulate(folder, seeds, *, stored_tasks=False, changes=False):
     return outcomes
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     "first",
     [0, TOGETHER, *(pytest.param(n, marks=pytest.mark.long) for n in range(2 * TOGETHER, 500, TOGETHER))],

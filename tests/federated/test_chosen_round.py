@@ -92,6 +92,7 @@ def assert_last_round_is_not_the_best(run):
     assert np.argmin(losses) < len(losses) - 1
 
 
+@pytest.mark.first_rows(6)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "algorithm",

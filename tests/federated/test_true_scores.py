@@ -99,6 +99,7 @@ def without_guesses(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 SOURCES = {"patients": visits(30), "numbers": numbered(200), "windows": windows(240)}
 
 
+@pytest.mark.each_value
 @pytest.mark.parametrize("name", SOURCES)
 @pytest.mark.parametrize("form", ["mlp", "trees", "read"])
 def test_a_resumed_run_keeps_its_splits_and_inputs(name: str, form: str, monkeypatch: Any) -> None:

@@ -165,6 +165,7 @@ def test_the_next_run_of_a_submitter_replaces_her_lost_readings(tmp_path: Path) 
     assert after_run(4, "alice", []) == []
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_night_that_silences_an_alarm_is_told_to_the_owner(

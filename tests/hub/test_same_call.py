@@ -113,6 +113,7 @@ def assert_same_weights(*runs: Any) -> None:
     torch.testing.assert_close(first, second, rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.long
 def test_pfedme_takes_its_own_steps_on_sites_as_in_a_simulation(world: World, mine: Any) -> None:
     shutil.copy(ROOT / "examples/baselines/pfedme.py", "site_pfedme.py")
     model = torch.nn.Sequential(torch.nn.Linear(1, 4), torch.nn.Tanh(), torch.nn.Linear(4, 2))
@@ -265,6 +266,7 @@ def test_a_model_of_another_framework_predicts_the_same_after_sites(
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+@pytest.mark.long
 def test_a_model_is_trained_continued_and_tested_without_any_sample(
     world: World, mine: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -194,6 +194,7 @@ except pickle.PicklingError as error:
 """
 
 
+@pytest.mark.long
 @pytest.mark.extra
 def test_new_interpreters_get_the_settings_of_torch_or_name_what_they_cannot_get(tmp_path: Path) -> None:
     (error,) = output_of(TORCH_SETTINGS, tmp_path)

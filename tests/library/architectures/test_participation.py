@@ -138,6 +138,7 @@ def test_a_doubled_deadline_is_a_warning():
     assert sum("twice the time" in text for text in outcome.warnings) == 1
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("name", ["server", "hierarchy"])
 def test_a_run_ends_with_its_model_if_the_clients_of_a_secure_sum_are_never_online_together(name):
     shifts = {
@@ -285,6 +286,7 @@ def test_contributions_count_a_repeated_round_once_and_name_absent_and_dominant_
 SMALL = {"deadline_s": 600, "at_least": 3}
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("seed", range(SEEDS))
 @pytest.mark.parametrize(
     ("name", "options"),

@@ -71,6 +71,7 @@ def test_a_board_that_dies_while_its_role_is_built_gets_its_whole_part_with_the_
         assert Slow.seen == [(["actor", "peer", "slow"], [at("board/peer")], 5)]
 
 
+@pytest.mark.each_value
 @pytest.mark.parametrize(
     ("changes", "members"),
     [

@@ -648,6 +648,7 @@ def test_call_takes_a_service_that_changes_a_relationship(lab: Lab) -> None:
         lab.type("call board1/worker get-indx")
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("words", "error"),
     [

@@ -35,6 +35,7 @@ pytestmark = pytest.mark.check
 CLIP = ["delta", {"clip": {"norm": 2.0}}]
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.usefixtures("keys")
 @pytest.mark.parametrize("phase", ["train", "share", "mask", "confirm", "unmask"])
 def test_the_sum_is_exact_if_a_third_of_50_clients_is_killed(

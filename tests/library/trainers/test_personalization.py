@@ -151,6 +151,7 @@ def loaders() -> list[Any]:
     return made
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize(
     "make_options",
     [
