@@ -202,6 +202,7 @@ def test_without_checkpoints_no_role_is_named(tmp_path):
     assert (code, named_in(output)) == (0, [])
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.extra
 @pytest.mark.parametrize(("example", "actor"), [("rl", "center"), ("rl", "slow"), ("pipeline", "user")])
 def test_an_example_that_is_stopped_before_its_members_come_is_not_named(tmp_path, example, actor):

@@ -94,6 +94,7 @@ def test_it_limits_the_wait_for_unfinished_work(tmp_path, monkeypatch, capsys, f
     assert ("it has waited 5 s for the task a/own.upload" in " ".join(printed.err.split())) is (code == 1)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.posix
 @pytest.mark.cold_starts
 @pytest.mark.parametrize(("clock", "role"), [("real", "Uploader"), ("virtual", "Computer")])

@@ -164,6 +164,7 @@ def test_runs_with_preloaded_libraries_draw_their_own_numbers_and_secrets(tmp_pa
     assert set(first["own"]).isdisjoint(second["own"])
 
 
+@pytest.mark.long
 @pytest.mark.extra
 @pytest.mark.parametrize(
     ("does", "first_line"),

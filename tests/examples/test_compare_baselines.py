@@ -270,6 +270,7 @@ def test_the_network_for_cifar_gets_its_classes_from_the_data() -> None:
     assert run.model(torch.zeros(1, 3, 32, 32)).shape == (1, 3)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("data", ["rows/a.csv", "rows"])
 def test_other_data_or_another_version_repeat_the_runs(data: str, done: Any, monkeypatch: Any) -> None:
     def count_runs(period: int) -> int:

@@ -159,6 +159,7 @@ def test_the_failure_of_a_script_is_explained(script: str, text: str) -> None:
         train(script, clients=1)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_an_absent_client_holds_up_neither_the_first_weights_nor_the_end(monkeypatch: Any) -> None:
     monkeypatch.setattr(pings, "FIRST_PING_S", 0.1)

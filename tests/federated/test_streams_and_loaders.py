@@ -290,6 +290,7 @@ class Cached(Made):
         return super().__getitem__(index)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(("most_workers", "reads"), [(2, 1), (1, 3)])
 def test_persistent_workers_keep_their_cache_while_the_clients_are_few(most_workers, reads, monkeypatch):
     monkeypatch.setattr(batches_module, "_MOST_PERSISTENT_WORKERS", most_workers)

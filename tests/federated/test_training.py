@@ -262,6 +262,7 @@ def test_settings_change_the_short_form_first() -> None:
     assert experiment.config["roles"]["server"]["coordinator"]["options"]["deadline_s"] == 9
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.system
 def test_a_sweep_varies_options_of_the_short_form() -> None:

@@ -77,6 +77,7 @@ def test_reset_optimizer_clears_the_modules_own_optimiser_also_after_a_resume() 
     assert_same(run.model, fit(Forgetting(), CLIENTS[0], epochs=6))
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("cls", [mine.OneCycle, mine.WithHooks, mine.MovingAverage, mine.CarriesOver])
 def test_personalising_leaves_the_training_of_a_module_alone(cls: Any) -> None:
     options = {"validation": points(20), "per_round": 1, "rounds": 3}
@@ -118,12 +119,14 @@ ACROSS_ROUNDS = [
 ]
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("cls", [*ACROSS_ROUNDS, mine.CountingCallback])
 def test_objects_stay_alive_across_rounds_and_tests(cls: Any) -> None:
     run = train_in_order(cls, CLIENTS[:1], epochs=2, test=points(20))
     assert_same(run.model, fit(cls(), CLIENTS[0], epochs=6))
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("cls", ACROSS_ROUNDS)
 def test_a_new_model_continues_from_each_stored_state_across_rounds(cls: Any) -> None:
     stored = None
@@ -136,6 +139,7 @@ def test_a_new_model_continues_from_each_stored_state_across_rounds(cls: Any) ->
     assert_same(model.module, fit(cls(), CLIENTS[0], epochs=6))
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("cls", [mine.CountingCallback, mine.FineTuning, mine.MovingAverage])
 def test_a_validation_measures_the_given_weights_and_changes_nothing_across_rounds(cls: Any) -> None:
     validating = type("Validating", (cls,), {"validation_step": mine.Validating.validation_step})
@@ -363,6 +367,7 @@ def test_a_stored_model_predicts_is_tested_and_trains_further() -> None:
     assert_same(further.model, fit(run.model.train(), CLIENTS[0], epochs=3))
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(("options", "tolerance"), EQUIVALENT, ids=str)
 def test_an_option_keeps_the_weights(options: dict[str, Any], tolerance: float) -> None:
     data = [points(32, 1), points(32, 2)]
@@ -370,6 +375,7 @@ def test_an_option_keeps_the_weights(options: dict[str, Any], tolerance: float) 
     assert_same(train_in_order(module, data, **options).model, train_in_order(module, data).model, tolerance)
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("options", LEARNING, ids=str)
 def test_the_model_learns(options: dict[str, Any]) -> None:
     assert accuracy_with(mine.Classifier, options) > 0.6
@@ -603,6 +609,7 @@ class OfWindows(lightning.LightningModule):
         return torch.optim.SGD(self.parameters(), 0.25)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(("options", "shape"), SERIES_TASKS)
 def test_a_module_learns_from_the_windows_of_a_table(options: dict[str, Any], shape: tuple[int, ...]) -> None:
     check_windows(OfWindows, options, shape)

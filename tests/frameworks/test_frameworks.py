@@ -26,6 +26,8 @@ RUNS_ALL = bool(os.environ.get("ROLEML_ALL_TASKS"))
 NAMES = sorted(file.stem.removesuffix("_checks") for file in Path(__file__).parent.glob("*_checks.py"))
 #: These files share a process, since each would spend a third of its time on importing the same frameworks.
 TOGETHER = ["contract", "export", "released", "road"]
+#: The checks with these marks run in `make test-long`.
+LONG_MARKS = ("long", "each_backend")
 
 
 def shards(backend: str, names: list[str], count: int = 1, marks: str = "") -> list[Any]:
@@ -40,7 +42,7 @@ def shards(backend: str, names: list[str], count: int = 1, marks: str = "") -> l
             f"{number}/{count}",
             marks,
             id="-".join([*names, backend, *marks.split(), str(number)]),
-            marks=[pytest.mark.long] if marks == "long" else [],
+            marks=[pytest.mark.long] if marks in LONG_MARKS else [],
         )
         for number in range(1, count + 1)
     ]
@@ -52,6 +54,9 @@ def all_shards() -> Iterator[Any]:
     for name in NAMES:
         if name == "flax":
             yield from shards("jax", [name])
+        elif name == "lightning" and not RUNS_ALL:
+            yield from shards("torch", [name], marks="not long")
+            yield from shards("torch", [name], marks="long")
         elif name not in TOGETHER:
             yield from shards("torch", [name], 3 if RUNS_ALL else 1)
     if RUNS_ALL:

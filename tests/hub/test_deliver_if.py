@@ -254,6 +254,7 @@ def test_a_run_continues_from_the_model_in_use_without_a_sample_or_a_study(night
     assert nights.prepare(options, user="bob").study.in_use is None, "the model in use is the user's own"
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -407,6 +408,7 @@ def test_always_delivers_a_bad_model_without_a_comparison(plain_nights):
     assert "comparison" not in night.run.returned
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
@@ -423,6 +425,7 @@ def test_by_default_a_model_that_cannot_be_compared_is_delivered(plain_nights, o
     assert any("delivered without a comparison" in line and reason in line for line in plain_nights.said)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("fixture", "lacking"), [("plain_nights", NAMES), ("nights", NAMES), ("nights", NAMES[:1])]
 )

@@ -140,6 +140,7 @@ def hierarchy(updates: list[str]) -> dict[str, Any]:
     return config
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.broker
 @pytest.mark.parametrize("study", [partial(training, CLIENTS), hierarchy], ids=["server", "hierarchy"])
 def test_invited_sites_finish_a_handwritten_run(

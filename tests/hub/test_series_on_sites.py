@@ -79,6 +79,7 @@ def test_a_forecast_in_an_open_run(world: Any, capsys: Any) -> None:
     assert list(map(float, answers[-1]["prediction"].split("|"))) == pytest.approx(expected)
 
 
+@pytest.mark.long
 def test_each_device_measures_its_own_scales_and_threshold(world: Any, capsys: Any) -> None:
     folder = train_in_open_run(world, target=False, window=4, anomalies="fault")
     result = json.loads((folder / "run.json").read_text())["result"]

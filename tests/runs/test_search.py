@@ -36,6 +36,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(VALUES, VALUES)
 @example("hospital1.csv", "hospital2.csv")
 @example("one.Net", "two.Net")

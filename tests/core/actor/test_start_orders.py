@@ -61,6 +61,7 @@ def as_run_configuration(name):
     }
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize(("name", "order"), [each for each in EVERY_ORDER if each[0] in ("peers", "ring")])
 def test_the_conductor_deploys_in_every_order(name, order, actors, tmp_path, capsys):
     managed = {"manager": ["conductor/conductor"]}

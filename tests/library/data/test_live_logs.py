@@ -329,6 +329,7 @@ TORN = {
 }
 
 
+@pytest.mark.each_value
 @pytest.mark.parametrize("tear", TORN)
 @pytest.mark.parametrize("row", [0, 40, 19_000])
 def test_a_torn_line_is_skipped_with_a_note(tear, row):

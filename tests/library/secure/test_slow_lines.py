@@ -54,6 +54,7 @@ def cut_in(phase: str, study: Study, line: Proxy) -> list[str]:
     return entered
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("phase", "updates"), [("mask", ["secure-sum"]), ("test", ["secure-sum"]), ("test", [])]
 )
