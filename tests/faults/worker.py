@@ -38,7 +38,7 @@ class Worker(rml.Role):
         self.note(call_id)
         return zlib.crc32(data)
 
-    @rml.Task(expand=True)
+    @rml.Task(expand=True, self_contained=True)
     def work(self, _: rml.RoleInstanceID, call_id: str, seconds: float, data: bytes) -> tuple[int, bytes]:
         self.note(call_id)
         time.sleep(seconds)
@@ -49,12 +49,12 @@ class Worker(rml.Role):
         """Return the time of day in this process."""
         return time.time()
 
-    @rml.Task(expand=True)
+    @rml.Task(expand=True, self_contained=True)
     def die(self, _: rml.RoleInstanceID, call_id: str) -> None:
         self.note(call_id)
         os.kill(os.getpid(), 9)
 
-    @rml.Task(expand=True)
+    @rml.Task(expand=True, self_contained=True)
     def train(self, _: rml.RoleInstanceID, call_id: str, weights: Any, seconds: float) -> Any:
         """Move the weights a step towards this worker's number. The result depends only on the arguments."""
         self.note(call_id)

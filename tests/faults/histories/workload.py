@@ -223,11 +223,11 @@ class Workload(Participant):
     def serve(self, _, call_id: str, kind: str, data: bytes) -> bytes:
         return self._answer(call_id, kind, data)
 
-    @rml.Task(expand=True)
+    @rml.Task(expand=True, self_contained=True)
     def work(self, _, call_id: str, kind: str, data: bytes) -> bytes:
         return self._answer(call_id, kind, data)
 
-    @rml.Task(expand=True, **_IN_TURN)
+    @rml.Task(expand=True, self_contained=True, **_IN_TURN)
     def work_in_turn(self, _, call_id: str, kind: str, data: bytes) -> bytes:
         return self._answer(call_id, kind, data)
 
