@@ -48,6 +48,7 @@ def accepted_differences() -> Any:
     return importlib.import_module("accepted_differences")
 
 
+@pytest.mark.long
 def test_two_records_are_equal_until_a_default_changes(
     same_results: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

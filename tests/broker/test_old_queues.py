@@ -70,6 +70,7 @@ def test_names_are_unique_in_a_vhost_whose_default_are_quorum_queues(quorum_url:
         peer.transport.stop()
 
 
+@pytest.mark.long
 def test_tasks_in_a_quorum_queue_of_an_earlier_version_run(quorum_url: str, managed_node: Node) -> None:
     tasks = topology.request_queue("w", "worker", Kind.TASK)
     with channel_to(quorum_url) as channel:

@@ -63,6 +63,7 @@ def commands(text):
     return [shlex.split(each) for each in re.findall(r"^ +roleml (simulate .*)$", text, re.MULTILINE)]
 
 
+@pytest.mark.long
 @pytest.mark.timeout(180)
 def test_a_sweep_finds_a_lock_that_is_held_during_a_call(capsys, monkeypatch):
     """The application has no metrics, and matplotlib is missing."""

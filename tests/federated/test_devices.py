@@ -38,6 +38,7 @@ def pauses(in_own_folder: None, monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return paused
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("options", "epochs"),
     [

@@ -75,6 +75,7 @@ def test_trees_learn_from_arrays() -> None:
     assert run.model.predict(np.array([[0.0, -1.0], [np.nan, 1.0]])).tolist() == [9, 10]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_sweep_changes_the_options_of_trees() -> None:
     Path("trees.yaml").write_text(f"federated: {{model: trees, data: {CLINICS}, rounds: 1}}")

@@ -43,6 +43,7 @@ def test_sites_with_the_rules_of_an_invitation_reach_the_fit_on_all_rows(
     assert "have converged" in dict(summary_lines(stored))["rounds"]
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("normalize", [None, True])
 def test_arrays_without_scales_get_advice_that_works(
     tmp_path: Path, monkeypatch: Any, normalize: Any

@@ -221,6 +221,7 @@ def test_a_long_result_is_stored_whole_and_shown_in_part() -> None:
     assert 0 < Path("run/report.html").read_text(encoding="utf-8").count("&lt;b&gt;") < 100
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_sweep_compares_the_results(capsys: pytest.CaptureFixture[str]) -> None:
     file = written("run configuration")

@@ -38,6 +38,7 @@ def plain_loop(rounds, momentum=0.0, mu=0.0):
     return model
 
 
+@pytest.mark.each_value
 @pytest.mark.parametrize("name", ["server", "hierarchy"])
 @pytest.mark.parametrize(
     ("options", "arguments"),

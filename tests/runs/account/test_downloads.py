@@ -51,6 +51,7 @@ def test_a_client_counts_the_changes_since_its_last_training_or_else_the_model(o
     assert quarters_received(run) == expected
 
 
+@pytest.mark.each_value
 @pytest.mark.parametrize(("aggregators", "steps"), [(2, 1), (2, 2), ([2, 1], 1), ([2, 1], [1, 2])], ids=str)
 @pytest.mark.parametrize("options", [{}, VALIDATED], ids=["untested", "validated"])
 def test_a_client_in_a_hierarchy_gets_only_its_first_model_whole(aggregators, steps, options):
