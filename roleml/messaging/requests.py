@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import itertools
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.envelope import NO_ROLE, Address, Answer, Envelope, Kind
 from roleml.messaging.exceptions import MessagingError, MsgConnectionError
-from roleml.messaging.preparations import Preparation, Preparations
 from roleml.messaging.presence import Incarnation
 from roleml.shared.accounting.scopes import Call
 from roleml.shared.deadline import Deadline
@@ -22,6 +23,8 @@ logger = logging.getLogger("roleml.messaging")
 
 #: Most answers arrive within this time. Only a longer wait needs a schedule of reports.
 BRIEF_S = 1.0
+#: The number of roles whose service calls are remembered.
+MOST_CALLEES = 10_000
 
 
 class Pending:
@@ -253,6 +256,107 @@ class Pending:
             deadline.report(logger, "waiting for %s, %s", self, describe(self))
 
 
+@dataclass(slots=True)
+class _ServiceCall:
+    """The latest successful call of a service."""
+
+    channel: str
+    #: the mark of the process that has answered it
+    process: int
+    #: Checkpoints with a higher number have its effects. It is infinite once a task has found them lost.
+    checkpoint: float
+
+    def is_lost(self, task_answer: Envelope) -> bool:
+        """Return True if the process that has answered a task lacks the effects of this call."""
+        if self.process == task_answer.sequence or self.checkpoint < task_answer.checkpoint:
+            return False
+        self.checkpoint = math.inf  # the checkpoints of that process lack them too
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class Preparation:
+    """The service calls on which a task may depend."""
+
+    calls: tuple[_ServiceCall, ...]
+
+    def lost_services(self, task_answer: Envelope) -> list[str]:
+        """Return the services whose effects are missing in the process that has answered the task."""
+        return [call.channel for call in self.calls if call.is_lost(task_answer)]
+
+
+@dataclass(slots=True)
+class _Callee:
+    """The calls to one role."""
+
+    #: by service
+    calls: dict[str, _ServiceCall] = field(default_factory=dict)
+    #: the services that were called before the first task
+    required: set[str] = field(default_factory=set)
+    has_taken_task: bool = False
+    #: by caller and channel: the key of the last task if that was lost, and the services that it lacked
+    lost_tasks: dict[tuple[Address, str], tuple[str, Sequence[str]]] = field(default_factory=dict)
+
+
+class Preparations:
+    """The service calls that prepare an actor's tasks, by the called role. Its user must hold a lock.
+
+    Nobody can see what a service changes. So each call counts, except a query: one that sends nothing, and
+    gets a value. Only a role with a task that is not self-contained marks its answers; others are ignored.
+    """
+
+    def __init__(self) -> None:
+        self._callees: dict[Address, _Callee] = {}
+
+    def of_next_task(self, target: Address) -> Preparation | None:
+        """Return what has prepared a task that is sent now, or None if no service has been called."""
+        callee = self._callees.get(target)
+        return Preparation(tuple(callee.calls.values())) if callee and callee.calls else None
+
+    def record_service(self, target: Address, channel: str, answer: Envelope) -> None:
+        """Record that a service has returned.
+
+        A service that was first called after a task may serve to fetch results, so that nobody repeats it
+        while the tasks fail. Once its loss has been reported, any new call therefore replaces it.
+        """
+        callee = self._callee(target)
+        if not callee.has_taken_task:
+            callee.required.add(channel)
+        callee.calls = {
+            name: call
+            for name, call in callee.calls.items()
+            if name in callee.required or call.checkpoint != math.inf
+        }
+        callee.calls[channel] = _ServiceCall(channel, answer.sequence, answer.checkpoint)
+
+    def record_task(self, target: Address) -> None:
+        """Record that a role has taken a task that may depend on its services."""
+        self._callee(target).has_taken_task = True
+
+    def judge_result(self, answer: Envelope, key: str, lost_services: Sequence[str]) -> Sequence[str]:
+        """Return the services that a keyed task's result lacks, also if the role has kept that result."""
+        lost_tasks = self._callee(answer.source).lost_tasks
+        place = answer.target, answer.channel
+        last_key, lacking = lost_tasks.pop(place, ("", ()))
+        if key == last_key:
+            lost_services = lacking or lost_services
+        if lost_services:
+            lost_tasks[place] = key, lost_services
+        return lost_services
+
+    def forget(self, is_obsolete: Callable[[Address], bool]) -> None:
+        """Forget the calls to some roles, so that no later task depends on them."""
+        for target in list(filter(is_obsolete, self._callees)):
+            del self._callees[target]
+
+    def _callee(self, target: Address) -> _Callee:
+        if target not in self._callees:
+            self._callees[target] = _Callee()
+            if len(self._callees) > MOST_CALLEES:
+                del self._callees[next(iter(self._callees))]
+        return self._callees[target]
+
+
 class Requests:
     """Requests awaiting a reply, by id. Whoever removes one completes it, so this happens once."""
 
@@ -344,7 +448,7 @@ class Requests:
             self._preparations.record_task(request.target)
             if request.preparation is not None:
                 request.lost_services = request.preparation.lost_services(answer)
-            if answer.answer is Answer.VALUE:
+            if request.key and answer.answer is Answer.VALUE:
                 lost = self._preparations.judge_result(answer, request.key, request.lost_services)
                 request.lost_services = lost
         elif request.kind is Kind.SERVICE and answer.answer is Answer.VALUE:

@@ -31,7 +31,6 @@ from roleml.messaging.envelope import (
     with_remark,
 )
 from roleml.messaging.exceptions import CodecError, DecodeError, InvocationRefusedError
-from roleml.messaging.preparations import AnswerMarks
 from roleml.messaging.signing import SigningCodec
 from roleml.messaging.stats import MessageStats
 from roleml.messaging.tracing import Tracing
@@ -92,6 +91,20 @@ _Held = list[Body | Exception]
 
 def _describe_plainly(error: BaseException) -> Failure:
     return Failure(FailureKind.FAILED, str(error), type(error).__name__, "")
+
+
+class AnswerMarks(NamedTuple):
+    """The numbers by which a role's answers name its process and its checkpoints. See `Envelope`."""
+
+    #: the role's services, and its tasks that may depend on them
+    channels: frozenset[tuple[Kind, str]]
+    process: int
+    restored_checkpoint: int
+    last_checkpoint: Callable[[], int]
+
+    def checkpoint_of(self, kind: Kind) -> int:
+        """Return the number for the answers to a request that begins now."""
+        return self.restored_checkpoint if kind is Kind.TASK else self.last_checkpoint()
 
 
 class _QueryResult(NamedTuple):
@@ -350,8 +363,9 @@ class Server:
         started: Started,
     ) -> None:
         task = None if cancellation is None else (envelope.source[0], envelope.id)
-        if marks := self.answer_marks.get(envelope.target[1]):  # now, since the handler may save its role
-            envelope = envelope._replace(checkpoint=marks.checkpoint_of(envelope.kind))
+        marks = self.answer_marks.get(envelope.target[1])
+        if marks and (number := marks.checkpoint_of(envelope.kind)):  # before the handler may save its role
+            envelope = envelope._replace(checkpoint=number)
         try:
             if task is None or task in self._tasks:
                 value = self._handle(envelope, cancellation, held, started)

@@ -35,8 +35,7 @@ from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.envelope import NOT_STARTED, STOPPING, Address, Kind, with_remark
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
-from roleml.messaging.preparations import AnswerMarks
-from roleml.messaging.server import Job, NotTakenError, Request
+from roleml.messaging.server import AnswerMarks, Job, NotTakenError, Request
 from roleml.shared.executors import Started
 from roleml.shared.forks import REMEDY, warn_once_among_siblings
 from roleml.shared.process_tree import ended_children
