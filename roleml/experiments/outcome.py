@@ -16,6 +16,7 @@ from roleml.core.run_methods import RunEndedError
 from roleml.experiments.notebook import run_as_html
 from roleml.library.recorder.entries import TOTAL_BYTES, is_client_count
 from roleml.messaging.stats import Sent
+from roleml.runs.json_values import plain
 from roleml.runs.reading.contributions import count_contributions
 from roleml.runs.reading.reader import Reader
 from roleml.runs.reading.reader import Run as StoredRun
@@ -102,7 +103,8 @@ class Outcome:
 
     def to_json(self) -> str:
         """Return the outcome as one line of JSON, without the metrics, and with the run as its id."""
-        return json.dumps(with_json_types(outcome_fields(self), most_array_items=_MOST_STORED_ITEMS))
+        content = with_json_types(outcome_fields(self), _stored_scalar, most_array_items=_MOST_STORED_ITEMS)
+        return json.dumps(content)
 
     def summary(self) -> str:
         """Return a few lines for the console: duration, traffic, result, failures and the first warnings."""
@@ -151,6 +153,13 @@ class Outcome:
     def _repr_html_(self) -> str:
         """Return the summary and the main curves as HTML, for a notebook."""
         return run_as_html(self.summary(), None if self.run is None else self.run.folder)
+
+
+def _stored_scalar(item: object, is_key: bool) -> object:
+    """Return a number or a string as it is, and anything else as a string. A tuple is written as a list."""
+    if item is None or isinstance(item, int | float | str):
+        return item
+    return str(plain(item) if is_key else item)
 
 
 def outcome_fields(outcome: Outcome) -> dict[str, Any]:
