@@ -209,7 +209,7 @@ bench: $(VENV)-bench/.peers $(VENV)-nvflare/.peer broker ## measure the targets 
 	NVFLARE_PYTHON=$(VENV)-nvflare/bin/python FLOWER_PYTHON=$(VENV)-bench/bin/python \
 	  $(VENV)-bench/bin/python -m benchmarks.all $(ARGS)
 
-papers: $(VENV)/.dev ## reproduce published results, and write docs/reference/papers.md (hours, or ARGS=synthetic)
+papers: $(VENV)/.dev ## reproduce published results, and write docs/reference/accuracy.md (hours, or ARGS=synthetic)
 	$(BIN)/python -m benchmarks.methods.papers $(ARGS)
 
 # The peers have their own environment. It borrows the project's packages, so all programs use the same torch.

@@ -112,6 +112,15 @@ def draw_diagram(app, diagram):
     return f"![The roles of this example, and their messages](/{name})"
 
 
+def tables_of_contents(index):
+    """Return a hidden `toctree` for each list of pages on the first page. They make the sidebar."""
+    trees = ""
+    for caption, links in re.findall(r"(?m)^\*\*(.+)\*\*\n\n((?:- .*\n)+)", index):
+        pages = "\n".join(re.findall(r"\]\((\S+)\.md\)", links))
+        trees += f'\n```{{toctree}}\n:hidden:\n:caption: "{caption}"\n\n{pages}\n```\n'
+    return trees
+
+
 def complete(app, name, source):
     """Add to a page what only the manual has."""
     if name.startswith("reference/api/"):
@@ -120,6 +129,7 @@ def complete(app, name, source):
     source[0] = re.sub(r"(?s)```mermaid\n(.*?)```", lambda block: draw_diagram(app, block[1]), source[0])
     if name == "index":
         source[0] = source[0].replace("../CHANGELOG.md", "repository/CHANGELOG.md")
+        source[0] += tables_of_contents(source[0])
     elif name == "repository/CHANGELOG":
         source[0] = source[0].replace("](docs/", "](../")
     elif name.startswith("repository/"):

@@ -236,7 +236,7 @@ def test_the_architectures_with_code_at_the_clients_follow_a_schedule(
 
 @pytest.mark.extra
 def test_the_recipe_for_an_odds_ratio_gives_that_of_the_contingency_table(tmp_path: Path) -> None:
-    (tmp_path / "recipe.py").write_text(program_of(DOCS / "reference/scikit-learn.md"), encoding="utf-8")
+    (tmp_path / "recipe.py").write_text(program_of(DOCS / "reference/frameworks.md"), encoding="utf-8")
     code, said = run_program(tmp_path, "recipe")
     assert code == 0, said
     treated_odds = 150 / 300
@@ -434,7 +434,7 @@ def test_the_pages_that_messages_and_comments_name_exist() -> None:
 
 def test_the_page_of_environment_variables_has_those_of_the_source() -> None:
     source = "".join(file.read_text(encoding="utf-8") for file in ROOT.glob("roleml/**/*.py"))
-    page = (DOCS / "reference/environment.md").read_text(encoding="utf-8")
+    page = (DOCS / "reference/cli.md").read_text(encoding="utf-8")
     variable = re.compile(r"\bROLEML_[A-Z_]+")
     assert set(variable.findall(page)) == set(variable.findall(source))
 

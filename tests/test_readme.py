@@ -69,7 +69,7 @@ def test_each_time_in_the_table_of_costs_is_in_the_measurements_that_its_row_lin
 
 def test_the_readmes_commands_for_sites_are_among_the_tested_ones_of_the_manual() -> None:
     shown = set(command_lines(README, with_broker=True)) - set(commands("on RabbitMQ"))
-    pages = (DOCS / "get-started/real-sites.md", DOCS / "deploy/hub.md")
+    pages = (DOCS / "get-started/tutorial.md", DOCS / "deploy/hub.md")
     shown = {line for line in shown if "hello.yaml" not in line}  # test_on_own_machines.py runs that one
     assert shown
     assert shown <= {line for page in pages for line in command_lines(page)}
@@ -310,7 +310,7 @@ def wait_for_offer(site: Path, number: int) -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has network namespaces")
 def test_the_manual_trains_a_signed_model_at_three_sites(tmp_path: Path) -> None:
     """The commands are unchanged. Each machine is a network namespace, whose user has no privileges."""
-    page = DOCS / "get-started/real-sites.md"
+    page = DOCS / "get-started/tutorial.md"
     lines = command_lines(page, with_broker=True)
     *preparations, hub, join, approve_statistics, approve_training = lines
     with Network(tmp_path) as network:

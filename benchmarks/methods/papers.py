@@ -1,4 +1,4 @@
-"""Reproduce published results with `federated.train`, and write the table of `docs/reference/papers.md`.
+"""Reproduce published results with `federated.train`, and write the table of `docs/reference/accuracy.md`.
 
     make papers
     make papers ARGS="synthetic --seeds 0 1 2"
@@ -227,7 +227,7 @@ def main(arguments: list[str] | None = None) -> None:
     add("--data", type=Path, default=FASHION, help="the folder of Fashion-MNIST")
     add("--runs", type=Path, default=ROOT / "runs/papers", help="the folder for the runs")
     add("--results", type=Path, default=RESULTS, help="the folder for the results")
-    add("--page", type=Path, default=ROOT / "docs/reference/papers.md", help="the page with the table")
+    add("--page", type=Path, default=ROOT / "docs/reference/accuracy.md", help="the page with the table")
     given = parser.parse_args(arguments)
     for name in given.names:
         if name not in PAPERS:

@@ -47,7 +47,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            requests: {cpu: 500m, memory: 1Gi}  # for small models; see docs/deploy/large-models.md
+            requests: {cpu: 500m, memory: 1Gi}  # for small models; see docs/deploy/hub.md
           # The process renews the file every 2 s while the broker is connected.
           readinessProbe:
             exec:

@@ -55,7 +55,7 @@ SeededNoiseKey = Annotated[
     ),
 ]
 
-# The networks are assumptions. docs/reference/simulated-time.md has the sources of the other figures.
+# The networks are assumptions. docs/reference/simulator.md has the sources of the other figures.
 _MOBILE = {"up_mbps": 11, "down_mbps": 36, "latency_ms": 20}
 _BROADBAND = {"up_mbps": 46, "down_mbps": 86, "latency_ms": 10}
 

@@ -41,7 +41,7 @@ def test_a_short_run_is_stored_and_shown_as_partial(tmp_path: Path) -> None:
 
 
 def test_the_page_shows_the_stored_results() -> None:
-    page = (ROOT / "docs/reference/papers.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/accuracy.md").read_text(encoding="utf-8")
     assert papers.table(papers.RESULTS) in page, "make papers ARGS=--table"
 
 

@@ -1,4 +1,4 @@
-"""The actions of RabbitMQ's management UI on a running application: see docs/reference/management-ui.md.
+"""The actions of RabbitMQ's management UI on a running application: see docs/reference/rabbitmq.md.
 
 `make test` and `make test-long` together have one action of each kind. `make faults` has all, on a single
 node and on a cluster.
