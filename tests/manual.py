@@ -22,6 +22,7 @@ PAGES = [*MANUAL, ROOT / "README.md"]
 
 #: The comments before blocks whose commands need a broker. Other tests than test_docs.py run them.
 NEEDS_BROKER = "needs RabbitMQ|needs other machines|newcomer: on RabbitMQ"
+BLOCK_OF_COMMANDS = re.compile(rf"(<!-- (?:{NEEDS_BROKER}) -->\n)?```(console|bash)\n(.*?)```", re.DOTALL)
 SAMPLE_DATA = "python examples/tools/sample_data.py"
 
 #: Why a command is not run -> a pattern for the page's name and the command. All other commands are run.
@@ -37,9 +38,10 @@ NOT_RUN = {
     # only in `make test-long`
     "is run by test_upkeep.py": r"^hub\.md: roleml (broker up --host|hub init \w+ --sites \S+ --users \w+$)",
     "is run by test_readme.py": r"^README\.md: make demo",
-    "is run by test_examples.py": r"^examples\.md: python examples/tutorial/fedavg\.py$",
+    "is run by test_examples.py": r"^first-roles\.md: python examples/tutorial/fedavg\.py$",
 }
-#: Sweeps and long examples run with fewer values, seeds and rounds: a pattern, and its replacement.
+#: Long examples run with fewer values, seeds and rounds: a pattern, and its replacement.
+#: A page cannot show the output of such a command.
 SHORTER = {
     r"(sweep examples/drift/.*),scaffold,.*": r"\1' --seeds 1 --set num_epochs=1 -c 'start --num_rounds 1'",
     r"(examples/updates/.*updates=\[\w*\]),.*(,\[delta.*)": r"\1\2 -c 'call coordinator run num_rounds=1'",
@@ -77,8 +79,7 @@ def public_names() -> list[str]:
 def command_lines(page: Path, *, with_broker: bool | None = None) -> list[str]:
     """Return the commands of a page in their order, without comments. By default, those of all blocks."""
     lines = []
-    pattern = rf"(<!-- (?:{NEEDS_BROKER}) -->\n)?```(console|bash)\n(.*?)```"
-    for mark, language, block in re.findall(pattern, page.read_text("utf-8"), re.DOTALL):
+    for mark, language, block in BLOCK_OF_COMMANDS.findall(page.read_text("utf-8")):
         if with_broker in (None, bool(mark)):
             lines += re.findall(r"^\$ (.+)" if language == "console" else r".+", block, re.MULTILINE)
     return [re.sub(r" +# .*", "", line) for line in lines]
@@ -91,18 +92,14 @@ def is_run(page: Path, line: str) -> bool:
 
 def commands_to_run(page: Path) -> list[str]:
     """Return the commands of a page that a test can run without a broker."""
-    lines = [line for line in command_lines(page, with_broker=False) if is_run(page, line)]
-    for pattern, shorter in SHORTER.items():
-        lines = [re.sub(pattern, shorter, line) for line in lines]
+    lines = [shortened(line) for line in command_lines(page, with_broker=False) if is_run(page, line)]
     return [f"{line} || test $? = 1" if line.startswith(FAILING) else line for line in lines]
 
 
-def shown_output(page: Path, command: str) -> list[str]:
-    """Return the lines that a page shows after a command, without those that stand for omitted ones."""
-    (shown,) = re.findall(
-        rf"^\$ {re.escape(command)}.*\n((?:[^$`].*\n)+)", page.read_text("utf-8"), re.MULTILINE
-    )
-    return [line for line in shown.splitlines() if line != "..."]
+def shortened(line: str) -> str:
+    for pattern, shorter in SHORTER.items():
+        line = re.sub(pattern, shorter, line)
+    return line
 
 
 def prepare(folder: Path, page: Path) -> None:

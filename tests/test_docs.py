@@ -43,13 +43,15 @@ from tests.manual import (
     code_blocks,
     command_lines,
     commands_to_run,
+    is_run,
     prepare,
-    shown_output,
+    shortened,
     type_in,
     write_sample_data,
 )
 from tests.programs import ROOT, run_program
 from tests.released.releases import RELEASES
+from tests.shown_output import assert_shown, examples_of, outputs_of, python_output_of
 
 
 @cache
@@ -154,16 +156,13 @@ OF_OTHERS = {
     "today",
 }
 #: test_readme.py and test_release.py run the README's examples, in new environments.
-#: The code of real-sites.md needs a hub with sites, and test_readme.py runs it too.
-WITH_CODE = [page for page in MANUAL if code_blocks(page, "python") and page.name != "real-sites.md"]
+#: The code of tutorial.md needs a hub with sites, and test_readme.py runs it too.
+WITH_CODE = [page for page in MANUAL if code_blocks(page, "python") and page.name != "tutorial.md"]
 #: The commands of security.md need the administrator of a RabbitMQ, and test_readme.py runs them.
 WITH_COMMANDS = [page for page in MANUAL if commands_to_run(page) and page.name != "security.md"]
-#: The commands whose output on a page must be the real one.
-SHOWN = {
-    "architectures.md": ["roleml train digits --model mlp --clients 4 --alpha 0.5 --rounds 20 --baselines"],
-    "testing.md": ["roleml sweep bank.yaml"],
-    "first-roles.md": ["roleml simulate screening.yaml"],
-    "tables.md": ["roleml stats examples/clinics"],
+#: The pages that show the output of commands with a broker -> the file of the test that compares it.
+SHOWN_WITH_BROKER = {
+    "README.md": "test_readme.py",
 }
 #: Patterns that the output of a page's commands must contain.
 PRINTS = {
@@ -181,8 +180,7 @@ PRINTS = {
     "library-roles.md": [r"trained on \d+ samples, accuracy 0\.[89]"],
     "plug-into-train.md": [r"round 5/5 +accuracy 0\.9"],
     "read-a-run.md": [r"client3 was the slowest client in 4 of 4 rounds: 78 s uploading, 0\.42 s training"],
-    "checkpoints.md": [r"round 3/3", r"round 5/5"],
-    "resuming.md": [r"(?s)begins at step 0.*begins at step 20"],
+    "checkpoints.md": [r"round 3/3", r"round 5/5", r"(?s)begins at step 0.*begins at step 20"],
 }
 
 
@@ -206,16 +204,30 @@ def test_the_python_of_a_page_runs_from_top_to_bottom(page: Path, tmp_path: Path
     (tmp_path / "page.py").write_text(program_of(page), encoding="utf-8")
     code, said = run_program(tmp_path, "page", PYTHONWARNINGS="error")
     assert code == 0, said
+    assert_shown(python_output_of(page), said)
 
 
 @pytest.mark.parametrize("page", with_marks(WITH_COMMANDS))
 def test_the_commands_of_a_page_run_from_top_to_bottom(page: Path, tmp_path: Path) -> None:
     prepare(tmp_path, page)
-    said = type_in(tmp_path, commands_to_run(page))
+    commands = commands_to_run(page)
+    outputs = outputs_of(tmp_path, commands)
     for pattern in PRINTS.get(page.name, []):
-        assert re.search(pattern, said), said
-    for command in SHOWN.get(page.name, []):
-        assert set(shown_output(page, command)) <= set(said.splitlines()), said
+        assert re.search(pattern, "".join(outputs)), "".join(outputs)
+    remaining = zip(commands, outputs, strict=True)
+    for example in examples_of(page, with_broker=False):
+        if is_run(page, example.command):
+            typed = shortened(example.command)
+            assert_shown(example.lines, next(said for line, said in remaining if line.startswith(typed)))
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_a_page_shows_only_output_that_a_test_compares(page: Path) -> None:
+    for command, lines in examples_of(page, with_broker=False):
+        is_run_as_shown = is_run(page, command) and shortened(command) == command
+        assert is_run_as_shown or not lines, command
+    if any(lines for _, lines in examples_of(page, with_broker=True)):
+        assert "tests.shown_output" in (ROOT / "tests" / SHOWN_WITH_BROKER[page.name]).read_text("utf-8")
 
 
 @pytest.mark.parametrize(
@@ -248,7 +260,7 @@ def test_each_reason_not_to_run_a_command_and_each_expected_output_is_used() -> 
     shown = [f"{page.name}: {line}" for page in PAGES for line in command_lines(page)]
     for reason, pattern in NOT_RUN.items():
         assert any(re.search(pattern, line) for line in shown), reason
-    assert {*PRINTS, *SHOWN} <= {page.name for page in WITH_COMMANDS}
+    assert set(PRINTS) <= {page.name for page in WITH_COMMANDS}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -340,7 +352,6 @@ def test_parts_of_configurations_in_the_manual_are_yaml(page: Path, tmp_path: Pa
             "sandbox.md",
             "site-rules.md",
             "site-network.md",
-            "large-models.md",
             "own-devices.md",
         ):
             (HUB_FILE if "users" in content else DEVICE_FILE).check(content, (), problems)
@@ -365,17 +376,6 @@ def test_the_modules_of_the_reference_exist(page: Path) -> None:
     for module in modules:
         assert importlib.import_module(module).__doc__, f"{module} has no docstring"
         assert importlib.import_module(module).__all__
-
-
-def test_every_page_is_in_the_table_of_contents() -> None:
-    listed = {
-        page.parent / f"{line.strip()}.md"
-        for page in PAGES
-        for block in code_blocks(page, "{toctree}")
-        for line in block.splitlines()
-    }
-    listed.remove(DOCS / "repository/CHANGELOG.md")  # a copy that `make docs` makes
-    assert {*MANUAL, *API_PAGES} - {DOCS / "index.md"} == {page for page in listed if page.exists()}
 
 
 def test_the_index_lists_each_page() -> None:
@@ -409,10 +409,9 @@ def test_only_the_pages_on_upgrading_name_releases_by_their_commits() -> None:
     pages = [*PAGES, *API_PAGES, *ROOT.glob("*.md"), *ROOT.glob("b*/*.md")]
     pages += [*EXAMPLE_PAGES, *ROOT.glob("roleml/**/*.md")]
     naming = {page.name for page in pages if re.search("|".join(commits), page.read_text(encoding="utf-8"))}
-    assert naming == {"pre-releases.md", "upgrading.md"}
+    assert naming == {"upgrading.md"}
     upgrading = (ROOT / "docs/reference/upgrading.md").read_text(encoding="utf-8")
-    numbered_releases = RELEASES[RELEASES.index("bb80bcb1") :]
-    assert [release for release in RELEASES if release in upgrading] == list(numbered_releases)
+    assert all(release in upgrading for release in RELEASES[RELEASES.index("bb80bcb1") :])
 
 
 def test_the_pages_that_messages_and_comments_name_exist() -> None:

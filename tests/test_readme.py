@@ -31,12 +31,12 @@ from tests.manual import (
     command_lines,
     commands_to_run,
     prepare,
-    shown_output,
     type_in,
     write_named_blocks,
 )
 from tests.namespaces import Network
 from tests.programs import ROOT, Program
+from tests.shown_output import assert_output_of
 
 README = ROOT / "README.md"
 ACTORS = {"server", "conductor", *(f"client{number}" for number in range(1, 6))}
@@ -159,7 +159,7 @@ def test_the_examples_of_the_readme_run_with_only_what_make_demo_installs(tmp_pa
     said = type_in(clone, script)
     assert not list(clone.glob(".venv/lib/*/site-packages/torch"))
     assert f"ExecStart={clone}/.venv/" in said
-    assert set(shown_output(README, "roleml simulate hello.yaml")) <= set(said.splitlines()), said
+    assert_output_of(README, "roleml simulate hello.yaml", said)
     assert "epsilon 8 spent" in said
 
 
@@ -191,7 +191,7 @@ def test_the_commands_of_the_readme_and_the_manual_run_on_a_private_broker(
     assert (manual_up, manual_down) == (up, down)
     script = [on_a_free_port(up, broker_server), 'echo "URL $ROLEML_BROKER"', hello, simulate]
     said = type_in(tmp_path, script, XDG_DATA_HOME=str(data))
-    assert shown_output(README, "roleml simulate hello.yaml")[0] in said
+    assert "laptop/trainer has the loss 16.0" in said
     assert "round 15/15" in said
     (url,) = re.findall(r"^URL (amqp://\S+)", said, re.MULTILINE)
     ((address, user, password),) = re.findall(r"management: http://(\S+), user (\S+), password (\S+)", said)

@@ -26,7 +26,7 @@ def read_manual(checkout: Path) -> str:
     files = [checkout / "README.md", *checkout.glob("docs/**/*.md")]
     files += [file for kind in ("md", "py", "yaml") for file in checkout.glob(f"examples/**/*.{kind}")]
     # These pages tell of the package's inside, or of names that have gone.
-    left_out = {"contribute", "upgrading.md", "pre-releases.md", "coming-from-0.3.md"}
+    left_out = {"contribute", "upgrading.md", "coming-from-0.3.md"}
     return "\n".join(file.read_text("utf-8") for file in files if left_out.isdisjoint(file.parts))
 
 
