@@ -38,7 +38,6 @@ NOT_RUN = {
     # only in `make test-long`
     "is run by test_upkeep.py": r"^hub\.md: roleml (broker up --host|hub init \w+ --sites \S+ --users \w+$)",
     "is run by test_readme.py": r"^README\.md: make demo",
-    "is run by test_examples.py": r"^first-roles\.md: python examples/tutorial/fedavg\.py$",
 }
 #: Long examples run with fewer values, seeds and rounds: a pattern, and its replacement.
 #: A page cannot show the output of such a command.

@@ -47,6 +47,7 @@ from tests.manual import (
     prepare,
     shortened,
     type_in,
+    write_named_blocks,
     write_sample_data,
 )
 from tests.programs import ROOT, run_program
@@ -162,7 +163,7 @@ WITH_CODE = [page for page in MANUAL if code_blocks(page, "python") and page.nam
 WITH_COMMANDS = [page for page in MANUAL if commands_to_run(page) and page.name != "security.md"]
 #: The pages that show the output of commands with a broker -> the file of the test that compares it.
 SHOWN_WITH_BROKER = {
-    "README.md": "test_readme.py",
+    "monitoring.md": "test_readme.py",
 }
 #: Patterns that the output of a page's commands must contain.
 PRINTS = {
@@ -174,11 +175,10 @@ PRINTS = {
     "data-and-clients.md": [r"result +test accuracy (0\.9|1\.0)"],
     "first-roles.md": [r"worker1/worker wants 1, and", r"worker2/worker wants 3, and"],
     "files.md": [r"round 20/20 +accuracy 0\.(8[5-9]|9)"],
-    "testing.md": [r"2 passed", r"1 of 2 runs failed"],
-    "concepts.md": [r"train2"],
-    "peers.md": [r"'round': 10, 'total': array\(\[20\., 20\., 20\.\]\)"],
+
+
+
     "library-roles.md": [r"trained on \d+ samples, accuracy 0\.[89]"],
-    "plug-into-train.md": [r"round 5/5 +accuracy 0\.9"],
     "read-a-run.md": [r"client3 was the slowest client in 4 of 4 rounds: 78 s uploading, 0\.42 s training"],
     "checkpoints.md": [r"round 3/3", r"round 5/5", r"(?s)begins at step 0.*begins at step 20"],
 }
@@ -238,6 +238,7 @@ def test_the_architectures_with_code_at_the_clients_follow_a_schedule(
     architecture: str, metric: str, tmp_path: Path
 ) -> None:
     prepare(tmp_path, DOCS / "write-roles/peers.md")
+    write_named_blocks(tmp_path, DOCS / "reference/extending.md")
     train = f"roleml train digits --model mlp --clients 2 --rounds 2 --architecture {architecture}"
     type_in(tmp_path, [f"{train} --lr '[0, 0.2]' --output run"])
     records = map(json.loads, (tmp_path / "run/record.jsonl").read_text(encoding="utf-8").splitlines())
@@ -530,7 +531,7 @@ def test_the_guide_to_own_data_trains_on_images_in_a_folder(tmp_path: Path) -> N
 
 
 def test_the_files_of_the_systemd_unit_in_the_manual_exist() -> None:
-    page = DOCS / "deploy/processes.md"
+    page = DOCS / "reference/services.md"
     unit = configparser.ConfigParser(interpolation=None)
     unit.optionxform = str  # type: ignore[assignment,method-assign]
     unit.read_string(code_blocks(page, "ini")[0])

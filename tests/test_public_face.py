@@ -137,7 +137,7 @@ TEXTS = (
 )
 #: file -> its dotted names that need not be public: programs, other files, and the paths of the tutorial
 EXCEPTIONS = {
-    "docs/deploy/processes.md": r"roleml\.service",
+    "docs/reference/services.md": r"roleml\.service",
     "docs/reference/coming-from-0.3.md": r"roleml\.scripts\.runner\..*|.*\.cifar_10\.splitter",
     "docs/reference/files.md": r"roleml\.core\.builders\.keys",
     # names on the wire, and the first bytes of one

@@ -215,7 +215,7 @@ def test_the_commands_of_the_readme_and_the_manual_run_on_a_private_broker(
 
 def follow_the_page_on_monitoring(folder: Path, url: str) -> None:
     said = type_in(folder, command_lines(DOCS / "deploy/monitoring.md", with_broker=True), ROLEML_BROKER=url)
-    assert re.search(r"client1/trainer +READY", said), said
+    assert_output_of(DOCS / "deploy/monitoring.md", "roleml status", said)
     assert (folder / "runs" / "live" / "record.jsonl").stat().st_size > 0
 
 

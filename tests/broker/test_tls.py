@@ -25,6 +25,7 @@ from tests.actors import Actors, wait_until
 from tests.broker.node import Node
 from tests.broker.ports import ports_of_this_process
 from tests.examples.javascript import NodeProgram
+from tests.manual import DOCS, code_blocks
 from tests.proxy import TunnelProxy, serving
 
 pytestmark = pytest.mark.one_try("privacy")
@@ -87,8 +88,8 @@ def certificates(broker_server: Server) -> Iterator[Path]:
 def start(server: Server, certificates: Path, *, demanded: bool) -> Iterator[Secured]:
     (port,) = ports_of_this_process(1)
     seen = server.inside(certificates)
-    _, *blocks = (ROOT / "docs/deploy/security.md").read_text(encoding="utf-8").split("```ini\n")
-    tls, _, logins = (block.partition("```")[0] for block in blocks)
+    tls, _management = code_blocks(DOCS / "deploy/security.md", "ini")
+    (logins,) = code_blocks(DOCS / "reference/rabbitmq.md", "ini")
     manual = tls + logins if demanded else tls
     settings = dict(line.split(" = ") for line in manual.replace("/etc/rabbitmq", str(seen)).splitlines())
     settings["listeners.ssl.default"] = f"127.0.0.1:{port}"

@@ -224,4 +224,4 @@ def test_the_actors_of_the_stack_need_only_packages_of_the_image() -> None:
 def test_the_command_of_the_manual_adds_torch_to_the_image_that_the_services_use() -> None:
     (extras,) = re.findall(r"ARG EXTRAS=(.*)", (ROOT / "Dockerfile").read_text(encoding="utf-8"))
     command = f"docker build -t {services()['client']['image']} --build-arg EXTRAS={extras},torch ."
-    assert command in (ROOT / "docs/deploy/processes.md").read_text(encoding="utf-8")
+    assert command in (ROOT / "docs/reference/services.md").read_text(encoding="utf-8")

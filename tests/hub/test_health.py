@@ -175,7 +175,7 @@ def test_each_code_has_a_case():
 
 @pytest.mark.parametrize("code", CASES)
 def test_the_manual_states_the_effects_of_each_code(code):
-    page = (ROOT / "docs/deploy/monitoring.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/metrics.md").read_text(encoding="utf-8")
     rows = [[cell.strip(" `") for cell in line.split("|")[1:-1]] for line in page.splitlines()]
     (row,) = [row for row in rows if row and code in row[0].split("`, `")]
     fails_strict, needs_attention, alert = row[2:]

@@ -91,6 +91,7 @@ class WorkerPool(SenderDeclaration[JobSender]):
         """Yield the result of each job, in order. A job is given by its args, or by a `Message`.
 
         This reads `jobs` at most 32 items ahead for each slot of the relationship, so they may be endless.
+        For the same reason, `jobs` must not wait for the results of earlier jobs.
         No job starts before the loop does. The first error ends the loop. If the loop is left, the remaining
         jobs are cancelled.
 
