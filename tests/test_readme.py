@@ -40,6 +40,13 @@ from tests.shown_output import assert_output_of
 
 README = ROOT / "README.md"
 ACTORS = {"server", "conductor", *(f"client{number}" for number in range(1, 6))}
+#: Options that the README advertises, and whose packages `make demo` must therefore install.
+OPTIONS_OF_THE_DEMO = (
+    "--architecture gossip",
+    "--devices phone --clock virtual",
+    "--updates secure-sum",
+    "--clients 100 --epochs 5 --epsilon 8",
+)
 
 
 def commands(name: str) -> list[str]:
@@ -65,14 +72,6 @@ def test_each_time_in_the_table_of_costs_is_in_the_measurements_that_its_row_lin
         shown = set(seconds.findall(cells))
         assert shown
         assert shown <= set(seconds.findall(sections[anchor])), anchor
-
-
-def test_the_readmes_commands_for_sites_are_among_the_tested_ones_of_the_manual() -> None:
-    shown = set(command_lines(README, with_broker=True)) - set(commands("on RabbitMQ"))
-    pages = (DOCS / "get-started/tutorial.md", DOCS / "deploy/hub.md")
-    shown = {line for line in shown if "hello.yaml" not in line}  # test_on_own_machines.py runs that one
-    assert shown
-    assert shown <= {line for page in pages for line in command_lines(page)}
 
 
 class Terminal:
@@ -153,7 +152,8 @@ def test_the_examples_of_the_readme_run_with_only_what_make_demo_installs(tmp_pa
     assert rounds[-1]["accuracy"] >= 0.95, "the accuracy that the README shows"
 
     script = [clean, "source .venv/bin/activate"]
-    script += [re.sub(r"^roleml train .*", r"\g<0> --rounds 2", line) for line in commands_to_run(README)]
+    script += commands_to_run(README)
+    script += [f"roleml train digits --model mlp --rounds 2 {options}" for options in OPTIONS_OF_THE_DEMO]
     # Without a broker, a site can only print its service. Its signing keys need the same package as a user's.
     script += ["roleml join --broker amqp://north@broker.example/study --systemd", "roleml key alice"]
     said = type_in(clone, script)

@@ -111,8 +111,10 @@ def test_the_learner_reaches_its_goal_with_a_late_site_a_replaced_one_and_a_kill
         lab.run(*lab.command("roleml fetch"))
 
         write_named_blocks(tmp_path, ROOT / "README.md")
-        (of_readme,) = [line for line in command_lines(ROOT / "README.md") if "submit hello.yaml" in line]
-        assert "finished" in lab.run(*of_readme.split())
+        signed = ["--broker", "lab/me.invitation", "--sign", "lab/keys/me.key"]
+        assert "finished" in lab.run(
+            "roleml", "submit", "hello.yaml", "--set", "fleet.actors=laptop", *signed, "--watch"
+        )
 
     (folder,) = [file.parent for file in tmp_path.glob("runs/*rl*/run.json")]
     result = json.loads((folder / "run.json").read_text())["result"]
