@@ -246,7 +246,8 @@ def test_the_architectures_with_code_at_the_clients_follow_a_schedule(
 
 @pytest.mark.extra
 def test_the_recipe_for_an_odds_ratio_gives_that_of_the_contingency_table(tmp_path: Path) -> None:
-    (tmp_path / "recipe.py").write_text(program_of(DOCS / "reference/frameworks.md"), encoding="utf-8")
+    (recipe,) = [code for code in code_blocks(DOCS / "reference/frameworks.md", "python") if "odds" in code]
+    (tmp_path / "recipe.py").write_text(recipe, encoding="utf-8")
     code, said = run_program(tmp_path, "recipe")
     assert code == 0, said
     treated_odds = 150 / 300

@@ -156,7 +156,7 @@ def pip(python: Path, command: str, *arguments: str | Path, folder: Path) -> str
 
 def try_the_runtime_alone(python: Path, source: Path, folder: Path) -> None:
     """Install the source with the manual's commands for a small device, and try the result."""
-    blocks = code_blocks(DOCS / "get-started/install.md", "console")
+    blocks = code_blocks(DOCS / "reference/platforms.md", "console")
     (block,) = [block for block in blocks if "--no-deps" in block]
     for line in block.splitlines():
         pip(python, *shlex.split(line.removeprefix("$ pip ")), folder=source)
