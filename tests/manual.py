@@ -29,7 +29,7 @@ SAMPLE_DATA = "python examples/tools/sample_data.py"
 NOT_RUN = {
     "installs": r": (python3\.14 -m venv|export PATH=|mv \.venv|source \.venv|pip install|sudo )",
     "runs the tests or the benchmarks": r": (make unit|make bench|make papers)",
-    "needs Fashion-MNIST, and a quarter of an hour": r"^architectures\.md: roleml \w+ \S*fashion",
+    "needs Fashion-MNIST, and a quarter of an hour": r"^architectures\.md: roleml sweep fashion",
     "needs CIFAR": r"^compare-a-method\.md: .* data=cifar",
     "needs Slurm": r"^sweeps\.md: .* --launcher ",
     "downloads a model": r"^fine-tuning\.md: roleml train ",

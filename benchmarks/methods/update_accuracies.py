@@ -21,7 +21,7 @@ from benchmarks.rows import machine, write_between
 from roleml.experiments.short_form.choices.methods import UPDATES
 from roleml.simulation import Experiment, run
 
-PAGE = ROOT / "docs/methods/compression.md"
+PAGE = ROOT / "docs/reference/accuracy.md"
 MARK = "<!-- made by benchmarks/methods/update_accuracies.py: {} -->"
 CONFIG = ROOT / "examples/updates/config.yaml"
 SEEDS = 3

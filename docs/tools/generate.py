@@ -291,7 +291,7 @@ def files() -> dict[Path, str]:
     return {
         DOCS / "reference/keys.md": keys(),
         **with_tables("reference/troubleshooting.md", error_codes()),
-        **with_tables("methods/architectures.md", feature_table()),
+        **with_tables("reference/rounds.md", feature_table()),
         **with_tables("reference/protocol.md", protocol_tables.queues(), protocol_tables.type_tags()),
         **api_reference.files(),
         DOCS / "actor.schema.json": json.dumps(json_schema(), indent=2) + "\n",

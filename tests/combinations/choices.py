@@ -12,7 +12,7 @@ import yaml
 from tests.combinations.network import configuration
 from tests.combinations.pairs import Pair, Run
 
-MANUAL = Path(__file__).resolve().parents[2] / "docs/methods/compression.md"
+MANUAL = Path(__file__).resolve().parents[2] / "docs/reference/accuracy.md"
 MERGERS = "roleml.library.mergers"
 ROUNDS = 24
 

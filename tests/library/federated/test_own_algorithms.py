@@ -24,7 +24,7 @@ from roleml.library.algorithms import (
 )
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 
-MANUAL = Path(__file__).resolve().parents[3] / "docs/methods/algorithms.md"
+MANUAL = Path(__file__).resolve().parents[3] / "docs/reference/extending.md"
 
 
 class Net(SimpleTorchXYModel):

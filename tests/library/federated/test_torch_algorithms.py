@@ -21,7 +21,7 @@ from roleml.library.trainers.epoch import EpochTrainer
 from roleml.messaging.codec import Codec
 from tests.library.conftest import Caller
 
-MANUAL = Path(__file__).resolve().parents[3] / "docs/methods/algorithms.md"
+MANUAL = Path(__file__).resolve().parents[3] / "docs/reference/extending.md"
 
 Host = Callable[..., rml.Actor]
 Vector = np.ndarray[Any, np.dtype[np.float64]]
