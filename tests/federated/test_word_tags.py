@@ -13,6 +13,7 @@ import tokenizers
 import torch
 import transformers
 
+from examples.lora import tagging
 from roleml import federated
 from roleml.library.data import read
 
@@ -121,9 +122,7 @@ def test_any_other_list_of_words_gives_a_warning(table, options, warns):
 
 
 @pytest.mark.slow
-def test_the_recipe_of_the_manual_learns_a_tag_for_each_word(tmp_path):
-    page = (Path(__file__).parents[2] / "docs/train/fine-tuning.md").read_text(encoding="utf-8")
-    recipe = re.search(r"## Tag each word.*?```python\n(.*?)```", page, re.DOTALL)[1]
+def test_the_recipe_of_the_examples_learns_a_tag_for_each_word(tmp_path):
     people = ["Ada", "Grace", "Linus", "Guido"]
     towns = ["Oslo", "Lima", "Cairo", "Ouagadougou"]
     rows = [
@@ -139,11 +138,9 @@ def test_the_recipe_of_the_manual_learns_a_tag_for_each_word(tmp_path):
     sizes = {"hidden_size": 48, "intermediate_size": 16, "num_hidden_layers": 1}
     torch.manual_seed(0)
     transformers.BertModel(transformers.BertConfig(vocab_size=len(known), **sizes)).save_pretrained(folder)
-    names = {"__name__": __name__}
-    exec(recipe, names)
-    run, tokenizer = names["train_tagger"](folder, rows, rounds=6, lr=0.01)
+    run, tokenizer = tagging.train_tagger(folder, rows, rounds=6, lr=0.01)
     assert run.result["test_accuracy"] == 1
-    assert names["tag"](["Grace", "lives", "in", "Lima"], run.model, tokenizer) == [
+    assert tagging.tag(["Grace", "lives", "in", "Lima"], run.model, tokenizer) == [
         "B-PER",
         "O",
         "O",
