@@ -50,7 +50,6 @@ SHORTER = {
         r"\1 --only FedAvg attacks --seeds 1 --rates 2 --set rounds=1 --set data=digits"
     ),
     r"(sweep examples/baselines/.*mu=0.1),.*": r"\1 --set rounds=1 --set data=digits",
-    r"(sweep training\.yaml .*)": r"\1 --seeds 1 --set rounds=2",
     r"(ddp\.py --launcher .)torchrun(.*) --clients 2": r"\1python -m torch.distributed.run\2 --clients 1",
     r"(simulate training\.yaml)$": r"\1 --set rounds=2",
     r"(simulate examples/gossip/.*)": r"\1 -c 'start --num_rounds 2'",

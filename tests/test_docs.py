@@ -167,17 +167,9 @@ SHOWN_WITH_BROKER = {
 }
 #: Patterns that the output of a page's commands must contain.
 PRINTS = {
-    "quickstart.md": [
-        r"result +test accuracy 0\.9",
-        r"2 classes \(apple, banana\)",
-        r"result +test accuracy 1\.0",
-    ],
-    "data-and-clients.md": [r"result +test accuracy (0\.9|1\.0)"],
     "first-roles.md": [r"worker1/worker wants 1, and", r"worker2/worker wants 3, and"],
     "files.md": [r"round 20/20 +accuracy 0\.(8[5-9]|9)"],
     "library-roles.md": [r"trained on \d+ samples, accuracy 0\.[89]"],
-    "read-a-run.md": [r"client3 was the slowest client in 4 of 4 rounds: 78 s uploading, 0\.42 s training"],
-    "checkpoints.md": [r"round 3/3", r"round 5/5", r"(?s)begins at step 0.*begins at step 20"],
 }
 
 

@@ -30,7 +30,7 @@ _NAMES_OF_WORDS = ("tokens", "words")
 _NAME_OF_TAGS = re.compile(r"\b(tags?|labels|ner|u?pos)\b")
 _RECIPE = (
     "for token classification, such as named entities, pass your own dataset as in the section 'Tag each "
-    "word' of docs/train/fine-tuning.md"
+    "word' of examples/lora/README.md"
 )
 
 #: the number of rows for each pair of a number of words and a number of tags
