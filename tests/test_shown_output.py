@@ -1,5 +1,7 @@
 """The comparison of the manual's output with the real one notices what has become false."""
 
+from __future__ import annotations
+
 import pytest
 
 from tests.shown_output import assert_shown, examples_of, is_same_line, outputs_of

@@ -1,5 +1,7 @@
 """Fine-tune a pretrained model to tag each word, as in named entity recognition."""
 
+from __future__ import annotations
+
 import torch
 from transformers import AutoModelForTokenClassification, AutoTokenizer, DataCollatorForTokenClassification
 
