@@ -55,7 +55,7 @@ def is_same_line(shown: str, real: str) -> bool:
     pieces = DECIMAL.split(" ".join(shown.split()))
     texts = [".*".join(map(re.escape, re.split(r" ?\.\.\. ?", text))) for text in pieces[::2]]
     match = re.fullmatch(DECIMAL.pattern.join(texts), " ".join(real.split()))
-    return match is not None and all(map(_is_close, pieces[1::2], match.groups()))
+    return match is not None and all(map(_is_close, pieces[1::2], match.groups(), strict=True))
 
 
 def _is_close(shown: str, real: str) -> bool:
