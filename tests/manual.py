@@ -36,7 +36,6 @@ NOT_RUN = {
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
     "needs the reader's broker with TLS": r": roleml hub init .*@broker\.example",
     # only in `make test-long`
-    "is run by test_upkeep.py": r"^hub\.md: roleml (broker up --host|hub init \w+ --sites \S+ --users \w+$)",
     "is run by test_readme.py": r"^README\.md: make demo",
     "is run by test_examples.py": r"^first-roles\.md: python examples/tutorial/fedavg\.py$",
 }

@@ -156,13 +156,20 @@ OF_OTHERS = {
     "today",
 }
 #: test_readme.py and test_release.py run the README's examples, in new environments.
-#: The code of tutorial.md needs a hub with sites, and test_readme.py runs it too.
+#: The code of tutorial.md needs a hub with sites, and test_docs_hub.py runs it.
 WITH_CODE = [page for page in MANUAL if code_blocks(page, "python") and page.name != "tutorial.md"]
 #: The commands of security.md need the administrator of a RabbitMQ, and test_readme.py runs them.
 WITH_COMMANDS = [page for page in MANUAL if commands_to_run(page) and page.name != "security.md"]
 #: The pages that show the output of commands with a broker -> the file of the test that compares it.
 SHOWN_WITH_BROKER = {
     "README.md": "test_readme.py",
+    "tutorial.md": "test_docs_hub.py",
+    "hub.md": "test_docs_hub.py",
+    "site-owner.md": "test_docs_hub.py",
+    "site-rules.md": "test_docs_hub.py",
+    "site-network.md": "test_docs_hub.py",
+    "own-devices.md": "hub/test_ten_nights.py",
+    "upkeep.md": "released/upkept_study.py",
 }
 #: Patterns that the output of a page's commands must contain.
 PRINTS = {
@@ -348,7 +355,6 @@ def test_parts_of_configurations_in_the_manual_are_yaml(page: Path, tmp_path: Pa
                 ELEMENT_IMPLEMENTATION.check(element, (name,), problems)
             problems.raise_if_any()
         elif page.name in (
-            "hub.md",
             "sandbox.md",
             "site-rules.md",
             "site-network.md",

@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-import numpy as np
 import pytest
 
 from roleml.cli.progress.live import SPARKS
@@ -23,8 +22,6 @@ from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import DEADLINE_S, wait_until
-from tests.broker.fixtures import vhost_on
-from tests.broker.node import Node
 from tests.cli.test_broker_up import port_for_both
 from tests.manual import (
     DOCS,
@@ -65,14 +62,6 @@ def test_each_time_in_the_table_of_costs_is_in_the_measurements_that_its_row_lin
         shown = set(seconds.findall(cells))
         assert shown
         assert shown <= set(seconds.findall(sections[anchor])), anchor
-
-
-def test_the_readmes_commands_for_sites_are_among_the_tested_ones_of_the_manual() -> None:
-    shown = set(command_lines(README, with_broker=True)) - set(commands("on RabbitMQ"))
-    pages = (DOCS / "get-started/tutorial.md", DOCS / "deploy/hub.md")
-    shown = {line for line in shown if "hello.yaml" not in line}  # test_on_own_machines.py runs that one
-    assert shown
-    assert shown <= {line for page in pages for line in command_lines(page)}
 
 
 class Terminal:
@@ -282,19 +271,16 @@ def test_the_stuck_run_of_the_page_about_the_broker_continues(tmp_path: Path, br
     assert "round 51" not in run.text
 
 
-@pytest.fixture
-def managed_url(managed_node: Node) -> Iterator[str]:
-    """The URL of a new vhost on a private broker, which stands for that of `broker up --management`."""
-    with vhost_on(managed_node) as vhost:
-        yield managed_node.url(vhost=vhost)
+#: A signed run from Python, in place of the tutorial's file.
+AT_SITES = """
+from sklearn.neural_network import MLPClassifier
 
+from roleml import federated
 
-def start(stack: ExitStack, folder: Path, command: str) -> Program:
-    """Start a command that needs its own terminal. It runs until the stack is closed."""
-    program = stack.enter_context(Program(folder, *command.split()))
-    stack.callback(program.end)
-    stack.callback(program.terminate)  # unlike a kill, this also ends the processes of its runs
-    return program
+model = MLPClassifier([16], learning_rate_init=0.05)
+sites = dict(hub="study/alice.invitation", sign="keys/alice.key", updates="secure-sum")
+federated.train(model, "patients", target="diagnosis", rounds=5, **sites)
+"""
 
 
 def wait_for_offer(site: Path, number: int) -> None:
@@ -310,14 +296,14 @@ def wait_for_offer(site: Path, number: int) -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has network namespaces")
 def test_the_manual_trains_a_signed_model_at_three_sites(tmp_path: Path) -> None:
     """The commands are unchanged. Each machine is a network namespace, whose user has no privileges."""
-    page = DOCS / "get-started/tutorial.md"
-    lines = command_lines(page, with_broker=True)
-    *preparations, hub, join, approve_statistics, approve_training = lines
+    lines = command_lines(DOCS / "get-started/tutorial.md", with_broker=True)
+    *_, up, init, hub, join = lines
+    key, trust = (line for line in lines if "trust.yaml" in line)
     with Network(tmp_path) as network:
         laptop = network.add_hub()
         assert laptop.run("id -u") == "1000\n"
-        write_named_blocks(laptop.home, page)
-        for line in preparations:
+        (laptop.home / "at_sites.py").write_text(AT_SITES, encoding="utf-8")
+        for line in (up, init, key, trust):
             assert "warning" not in laptop.run(line)
         laptop.start(hub)
 
@@ -332,53 +318,16 @@ def test_the_manual_trains_a_signed_model_at_three_sites(tmp_path: Path) -> None
         )
 
         call = laptop.start("python at_sites.py")
-        for number, approve in enumerate([approve_statistics, approve_training], start=1):
+        for number in (1, 2):
             for name, site in sites.items():
                 wait_for_offer(site.home, number)
-                site.run(approve.replace("north", name))
+                site.run(f"roleml runs {name}.invitation --approve {number}")
         assert call.wait() == 0
 
     (file,) = laptop.home.glob("runs/*/run.json")
     result = json.loads(file.read_text("utf-8"))["result"]
     assert result["clients.test_accuracy"] > 0.8
     assert result["clients.test_accuracy.count"] == 3
-
-
-@pytest.mark.broker
-def test_the_tutorial_trains_its_model_at_two_sites(
-    tmp_path: Path, managed_node: Node, managed_url: str
-) -> None:
-    laptop = tmp_path / "laptop"
-    laptop.mkdir()
-    write_named_blocks(laptop, DOCS / "get-started/tutorial.md")
-    key, init, trust, hub, *rest = broker_commands("get-started/tutorial.md")
-    join_north, join_south, login, submit, read, approve_north, approve_south, *finish = rest
-    init += f" --management http://127.0.0.1:{managed_node.management_port}"
-    type_in(laptop, ["python make_data.py", key, init, trust], ROLEML_BROKER=managed_url)
-
-    # As on machines of their own, the sites have only their invitations and their data.
-    north = tmp_path / "north"
-    south = tmp_path / "south"
-    for site in (north, south):
-        (site / "study").mkdir(parents=True)
-        for name in (f"study/{site.name}.invitation", f"{site.name}.npz"):
-            (laptop / name).rename(site / name)
-
-    with ExitStack() as stack:
-        start(stack, laptop, hub)
-        sites = [start(stack, north, join_north), start(stack, south, join_south)]
-        for program in sites:
-            program.line_with("stands by")
-        type_in(laptop, [login, submit])
-        for program in sites:
-            program.line_with("approv")
-        assert "network.Net" in type_in(north, [read, approve_north])
-        type_in(south, [approve_south])
-        said = type_in(laptop, [login, *finish])
-
-    predicted = [int(digit) for digit in re.findall(r"(?m)^sample\.npz,\d+,(\d)$", said)]
-    with np.load(laptop / "sample.npz") as sample:
-        assert np.mean(sample["y"] == predicted) > 0.85, said
 
 
 def connections(api: ManagementAPI) -> list[str]:

@@ -33,8 +33,9 @@ from benchmarks.hub.deployments import FIRST_WEIGHTS, ROLEML_MODEL, SITES, RoleM
 from benchmarks.hub.descendants import descendants, ending_descendants, require_loopback
 from benchmarks.rows import Row, at_most, report, write
 
-TUTORIAL = Path(__file__).parents[2] / "docs/get-started/tutorial.md"
-TUTORIAL_SITES = ("north", "south")
+ROOT = Path(__file__).parents[2]
+TUTORIAL = ROOT / "docs/get-started/tutorial.md"
+TUTORIAL_SITES = ("north", "south", "west")
 TARGET = 1.15
 #: A run in a sandbox cannot leave marks. So each local step adds 1 to the weights, or 2 in a sandbox.
 STEP = """
@@ -64,11 +65,11 @@ def start_tutorial(deployment: RoleML) -> list[Path]:
     roleml = (deployment.python, "-m", "roleml")
     for name, text in re.findall(r"```\w+\n# (\S+)\n(.*?)```", TUTORIAL.read_text(), re.DOTALL):
         Path(name).write_text(text)
-    deployment.run(deployment.python, "make_data.py")
     deployment.invite("tutorial", TUTORIAL_SITES)
     deployment.start("tutorial", *roleml, "hub", "tutorial/hub.yaml")
     for name in TUTORIAL_SITES:
-        deployment.start(name, *roleml, "join", f"tutorial/{name}.invitation", "--data", f"{name}.npz")
+        table = ROOT / f"examples/standing/{name}/patients.csv"
+        deployment.start(name, *roleml, "join", f"tutorial/{name}.invitation", "--data", table)
     for name in ("tutorial", *TUTORIAL_SITES):
         deployment.wait_for(name, "stands by")
     return [Path("tutorial/hub.yaml"), *(Path(f"tutorial/{name}.invitation") for name in TUTORIAL_SITES)]
@@ -79,10 +80,12 @@ def tutorial_difference(deployment: RoleML) -> float:
     files = start_tutorial(deployment)
     roleml = (deployment.python, "-m", "roleml")
     login = ("--broker", "tutorial/alice.invitation")
+    network = ("--set", "model=network.Net", "--set", "lr=0.3", "--sign", "keys/alice.key")
     weights = []
-    for number, is_on in enumerate((False, True), 1):
+    for number, is_on in ((2, False), (3, True)):  # run 1 collects the statistics, which run 3 reuses
+        study = ("--study", 1) if is_on else ()
         with with_rule(files, is_on=is_on):
-            deployment.run(*roleml, "submit", "digits.yaml", "--sign", "keys/alice.key", *login)
+            deployment.run(*roleml, "submit", "diagnosis.yaml", *network, *study, *login)
             for name in ("tutorial", *TUTORIAL_SITES):
                 deployment.wait_for(name, f"run {number} of alice has the process")
             if count_sandboxes() != (len(files) if is_on else 0):

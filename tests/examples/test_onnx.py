@@ -1,4 +1,4 @@
-"""The application of `examples/onnx`, with the model and the systemd units of the guide to own devices."""
+"""The application of `examples/onnx`, with its systemd units and the model of the guide to own devices."""
 
 from __future__ import annotations
 
@@ -238,9 +238,9 @@ def test_the_application_has_under_forty_lines() -> None:
     assert len((EXAMPLE / "app.js").read_text(encoding="utf-8").splitlines()) < 40
 
 
-def test_the_units_of_the_guide_export_the_model_that_they_watch() -> None:
+def test_the_units_of_the_example_export_the_model_that_they_watch() -> None:
     units = configparser.ConfigParser(interpolation=None)
-    for block in code_blocks(GUIDE, "ini"):
+    for block in code_blocks(EXAMPLE / "README.md", "ini"):
         units.read_string(block)
     arguments = parser().parse_args(shlex.split(units["Service"]["ExecStart"])[1:])
     assert arguments.command == "export"

@@ -32,6 +32,7 @@ from tests.broker.node import Node
 from tests.hub.world import World, write
 from tests.manual import DOCS, code_blocks, command_lines, write_named_blocks
 from tests.programs import ROOT, run_program
+from tests.shown_output import assert_output_of
 
 GUIDE = DOCS / "deploy" / "own-devices.md"
 NAMES = [f"sensor{number:03d}" for number in range(1, 9)]
@@ -276,6 +277,7 @@ class Fleet(World):
     def predictions(self, name: str, file: str, *flags: str) -> np.ndarray:
         with contextlib.redirect_stdout(io.StringIO()) as output:
             assert main(["predict", str(self.models_of(name)), str(self.folder / name / file), *flags]) == 0
+        assert_output_of(GUIDE, "roleml predict", output.getvalue())
         return np.array([row["prediction"] for row in csv.DictReader(output.getvalue().splitlines())])
 
     def needing_attention(self) -> set[str]:
@@ -321,6 +323,7 @@ def pass_night(fleet: Fleet, night: int, in_use: Path | None) -> tuple[Path, boo
         assert "With 'latest', a model forgets a class" in output
     elif night in (1, NIGHT_OF_KILL, NIGHT_OF_OVERLAP, NIGHT_OF_RPM):
         assert code == 0, output
+        assert_output_of(GUIDE, "submit nightly.yaml", fleet.log("cron"))
     else:  # the draws are random, so an ordinary night may be a little worse
         assert code in (0, HELD_BACK), output
     if night == DAYS_WITHOUT_WEAR[-1]:  # the held model has really begun to forget
@@ -345,6 +348,8 @@ def test_a_fleet_passes_ten_nights_without_a_person(fleet: Fleet) -> None:
             fleet.end(TRAVELLING)
         if night == NIGHTS_AWAY.stop:
             assert fleet.needing_attention() == {DYING, TRAVELLING}
+            for command in ("runs --broker", "--attention"):
+                assert_output_of(GUIDE, command, fleet.run(*guide_command(command)))
             assert not fleet.uses(TRAVELLING, in_use)
             fleet.start_all(TRAVELLING)
             fleet.check_morning(night - 1, in_use)

@@ -21,14 +21,16 @@ from roleml.messaging.rabbitmq.private.broker import PrivateBroker
 from tests.actors import wait_until
 from tests.manual import DOCS, type_in
 from tests.programs import ROOT, run_program
+from tests.shown_output import assert_shown, examples_of
 from tests.test_readme import on_a_free_port
 
+PAGE = DOCS / "deploy/upkeep.md"
 DEADLINE_S = 120
 
 
 def blocks_by_heading():
     """Return the page's blocks of commands under each heading. Both of its hosts become this machine."""
-    text = (DOCS / "deploy/upkeep.md").read_text("utf-8")
+    text = PAGE.read_text("utf-8")
     text = text.replace("hub.example.org", "localhost").replace("new.example.org", "127.0.0.1")
     found = {}
     for section in re.split(r"(?m)^#+ ", text)[1:]:
@@ -60,7 +62,13 @@ class Study(ExitStack):
     def type(self, command):
         return type_in(self.home, [command], HOME=str(self.home), XDG_DATA_HOME="", PYTHONPATH=self.package)
 
-    def follow(self, heading, init_flags="", site="north", awaited_log="stands by"):
+    def set_up(self):
+        """Start a broker and a hub as in the tutorial, but for two sites with the rules of `rules.yaml`."""
+        self.type(f"roleml {self._up} --host localhost")
+        self.type("roleml hub init study --sites north,south --users alice --device-file rules.yaml")
+        self.start("hub")
+
+    def follow(self, heading, site="north", awaited_log="stands by"):
         """Type the next block under a heading, and return the output. An owner's command starts `site`."""
         said = ""
         for line in self.remaining[heading].pop(0):
@@ -69,7 +77,11 @@ class Study(ExitStack):
             elif line == "roleml join north.invitation --data patients.csv":
                 self.start(site, awaited_log)
             else:
-                said += self.type(line.replace("broker up", self._up).replace("init", f"init {init_flags}"))
+                output = self.type(line.replace("broker up", self._up))
+                for example in examples_of(PAGE):
+                    if example.command == line:
+                        assert_shown(example.lines, output)
+                said += output
         return said
 
     def start(self, name, awaited_log="stands by"):
