@@ -87,7 +87,7 @@ def begin_run(study, package, fleet, rounds=ROUNDS):
     (study.home / "rules.yaml").write_text("approve: false")
     (study.home / "run.yaml").write_text(f"{TRAINING}  rounds: {rounds}\nfleet: {fleet}")
     study.package = package
-    study.follow("Keep a study running", "--device-file rules.yaml --devices west")
+    study.set_up("north,south,west")
     for name in SITES:
         study.join(name)
     study.type(SUBMIT)

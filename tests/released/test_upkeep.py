@@ -21,7 +21,7 @@ def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of,
     with Study(broker_server) as study:
         (study.home / "rules.yaml").write_text("approve: false")
         study.package = package_of(LAST_RELEASE)
-        study.set_up()
+        study.set_up("north,south")
         study.join("north")
         study.join("south")
         study.train("north", "south")

@@ -62,10 +62,10 @@ class Study(ExitStack):
     def type(self, command):
         return type_in(self.home, [command], HOME=str(self.home), XDG_DATA_HOME="", PYTHONPATH=self.package)
 
-    def set_up(self):
-        """Start a broker and a hub as in the tutorial, but for two sites with the rules of `rules.yaml`."""
+    def set_up(self, sites):
+        """Start a broker and a hub as in the tutorial, but with the rules of `rules.yaml`."""
         self.type(f"roleml {self._up} --host localhost")
-        self.type("roleml hub init study --sites north,south --users alice --device-file rules.yaml")
+        self.type(f"roleml hub init study --sites {sites} --users alice --device-file rules.yaml")
         self.start("hub")
 
     def follow(self, heading, site="north", awaited_log="stands by"):
