@@ -169,7 +169,7 @@ SHOWN_WITH_BROKER = {
     "site-rules.md": "test_docs_hub.py",
     "site-network.md": "test_docs_hub.py",
     "own-devices.md": "hub/test_ten_nights.py",
-    "upkeep.md": "released/upkept_study.py",
+    "upkeep.md": "released/test_upkeep.py",
 }
 #: Patterns that the output of a page's commands must contain.
 PRINTS = {

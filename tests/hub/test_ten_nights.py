@@ -52,6 +52,8 @@ FIRST_DEAD_ROW = 3 * ROWS_PER_DAY
 TORN_ROW = 1000
 NIGHT_OF_KILL, RUINOUS_NIGHT, NIGHT_OF_OVERLAP, NIGHT_OF_RPM = 2, 3, 4, 10
 NIGHTS_AWAY = range(3, 8)
+#: the night after which the guide shows a prediction
+SHOWN_NIGHT = 5
 #: In the last of these nights, no device has any wear among its latest readings.
 DAYS_WITHOUT_WEAR = range(6, 9)
 #: only two steps, since more would exceed the limit of the secure sum, and the run would fail before its test
@@ -277,7 +279,6 @@ class Fleet(World):
     def predictions(self, name: str, file: str, *flags: str) -> np.ndarray:
         with contextlib.redirect_stdout(io.StringIO()) as output:
             assert main(["predict", str(self.models_of(name)), str(self.folder / name / file), *flags]) == 0
-        assert_output_of(GUIDE, "roleml predict", output.getvalue())
         return np.array([row["prediction"] for row in csv.DictReader(output.getvalue().splitlines())])
 
     def needing_attention(self) -> set[str]:
@@ -323,7 +324,6 @@ def pass_night(fleet: Fleet, night: int, in_use: Path | None) -> tuple[Path, boo
         assert "With 'latest', a model forgets a class" in output
     elif night in (1, NIGHT_OF_KILL, NIGHT_OF_OVERLAP, NIGHT_OF_RPM):
         assert code == 0, output
-        assert_output_of(GUIDE, "submit nightly.yaml", fleet.log("cron"))
     else:  # the draws are random, so an ordinary night may be a little worse
         assert code in (0, HELD_BACK), output
     if night == DAYS_WITHOUT_WEAR[-1]:  # the held model has really begun to forget
@@ -333,6 +333,7 @@ def pass_night(fleet: Fleet, night: int, in_use: Path | None) -> tuple[Path, boo
     if night == NIGHT_OF_OVERLAP:
         reason = f"compared with the model of run {in_use.name}, but that of run {run.name} is in use now"
         assert reason in fleet.output_of("second")
+        assert_output_of(GUIDE, "submit nightly.yaml", fleet.log("cron"))
     return run, code == 0
 
 
@@ -361,6 +362,9 @@ def test_a_fleet_passes_ten_nights_without_a_person(fleet: Fleet) -> None:
             refusal = f"{len(WITHOUT_RPM)} failed (its table has no column 'rpm'"
             fleet.until(lambda text=refusal: text in " ".join(fleet.run("runs", "--broker").split()))
         fleet.check_morning(night, in_use, keeping=WITHOUT_RPM if night == NIGHT_OF_RPM else ())
+        if night == SHOWN_NIGHT:
+            files = (str(fleet.models_of(REFLASHED)), f"{REFLASHED}/readings.csv")
+            assert_output_of(GUIDE, "roleml predict", fleet.run("predict", *files, "--latest", "1"))
 
     # The devices that never got `rpm` have learnt the changed process, and still know wear.
     changed = new_readings(night=10)
@@ -376,7 +380,7 @@ def test_a_fleet_passes_ten_nights_without_a_person(fleet: Fleet) -> None:
         assert checksum_of(runs[RUINOUS_NIGHT]) not in audit_log
 
     fleet.previous = {}  # the owner chooses a worse model
-    fleet.run(*guide_command("roleml deliver")[:-1], runs[1].name)
+    assert_output_of(GUIDE, "roleml deliver", fleet.run(*guide_command("roleml deliver")[:-1], runs[1].name))
     fleet.check_morning(10, runs[1])
 
     fleet.end(REFLASHED)

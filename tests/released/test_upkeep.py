@@ -11,7 +11,8 @@ from tests.actors import wait_until
 from tests.cli.test_prometheus_hub import by_label, scrape
 from tests.programs import ROOT, Program, run_program
 from tests.released.releases import LAST_RELEASE
-from tests.released.upkept_study import DEADLINE_S, Study
+from tests.released.upkept_study import DEADLINE_S, PAGE, Study
+from tests.shown_output import assert_output_of
 
 
 @pytest.mark.long
@@ -32,7 +33,9 @@ def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of,
         study.package = str(ROOT)
         assert "expires in 3.0 days" in study.follow("Upgrade")
         study.follow("Upgrade", site="north")
-        assert "south runs RoleML 1.5.0" in study.follow("Upgrade")
+        said = study.follow("Upgrade")
+        assert "south runs RoleML 1.5.0" in said
+        assert_output_of(PAGE, "--attention", said)
         study.start("south")
         study.train("north", "south")
 
@@ -52,7 +55,7 @@ def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of,
         study.train("north", "south")
 
         assert "broker down --host" in study.type("roleml broker down")
-        study.follow("Add a site")
+        assert_output_of(PAGE, "--sites west", study.follow("Add a site"))
         study.join("west")
         study.accept_keys("north", "south")
         study.train("north", "south", "west")

@@ -21,7 +21,6 @@ from roleml.messaging.rabbitmq.private.broker import PrivateBroker
 from tests.actors import wait_until
 from tests.manual import DOCS, type_in
 from tests.programs import ROOT, run_program
-from tests.shown_output import assert_shown, examples_of
 from tests.test_readme import on_a_free_port
 
 PAGE = DOCS / "deploy/upkeep.md"
@@ -77,11 +76,7 @@ class Study(ExitStack):
             elif line == "roleml join north.invitation --data patients.csv":
                 self.start(site, awaited_log)
             else:
-                output = self.type(line.replace("broker up", self._up))
-                for example in examples_of(PAGE):
-                    if example.command == line:
-                        assert_shown(example.lines, output)
-                said += output
+                said += self.type(line.replace("broker up", self._up))
         return said
 
     def start(self, name, awaited_log="stands by"):
