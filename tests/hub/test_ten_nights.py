@@ -32,6 +32,7 @@ from tests.broker.node import Node
 from tests.hub.world import World, write
 from tests.manual import DOCS, code_blocks, command_lines, write_named_blocks
 from tests.programs import ROOT, run_program
+from tests.shown_output import assert_output_of
 
 GUIDE = DOCS / "deploy" / "own-devices.md"
 NAMES = [f"sensor{number:03d}" for number in range(1, 9)]
@@ -51,6 +52,8 @@ FIRST_DEAD_ROW = 3 * ROWS_PER_DAY
 TORN_ROW = 1000
 NIGHT_OF_KILL, RUINOUS_NIGHT, NIGHT_OF_OVERLAP, NIGHT_OF_RPM = 2, 3, 4, 10
 NIGHTS_AWAY = range(3, 8)
+#: the night after which the guide shows a prediction
+SHOWN_NIGHT = 5
 #: In the last of these nights, no device has any wear among its latest readings.
 DAYS_WITHOUT_WEAR = range(6, 9)
 #: only two steps, since more would exceed the limit of the secure sum, and the run would fail before its test
@@ -330,6 +333,7 @@ def pass_night(fleet: Fleet, night: int, in_use: Path | None) -> tuple[Path, boo
     if night == NIGHT_OF_OVERLAP:
         reason = f"compared with the model of run {in_use.name}, but that of run {run.name} is in use now"
         assert reason in fleet.output_of("second")
+        assert_output_of(GUIDE, "submit nightly.yaml", fleet.log("cron"))
     return run, code == 0
 
 
@@ -345,6 +349,8 @@ def test_a_fleet_passes_ten_nights_without_a_person(fleet: Fleet) -> None:
             fleet.end(TRAVELLING)
         if night == NIGHTS_AWAY.stop:
             assert fleet.needing_attention() == {DYING, TRAVELLING}
+            for command in ("runs --broker", "--attention"):
+                assert_output_of(GUIDE, command, fleet.run(*guide_command(command)))
             assert not fleet.uses(TRAVELLING, in_use)
             fleet.start_all(TRAVELLING)
             fleet.check_morning(night - 1, in_use)
@@ -356,6 +362,9 @@ def test_a_fleet_passes_ten_nights_without_a_person(fleet: Fleet) -> None:
             refusal = f"{len(WITHOUT_RPM)} failed (its table has no column 'rpm'"
             fleet.until(lambda text=refusal: text in " ".join(fleet.run("runs", "--broker").split()))
         fleet.check_morning(night, in_use, keeping=WITHOUT_RPM if night == NIGHT_OF_RPM else ())
+        if night == SHOWN_NIGHT:
+            files = (str(fleet.models_of(REFLASHED)), f"{REFLASHED}/readings.csv")
+            assert_output_of(GUIDE, "roleml predict", fleet.run("predict", *files, "--latest", "1"))
 
     # The devices that never got `rpm` have learnt the changed process, and still know wear.
     changed = new_readings(night=10)
@@ -371,7 +380,7 @@ def test_a_fleet_passes_ten_nights_without_a_person(fleet: Fleet) -> None:
         assert checksum_of(runs[RUINOUS_NIGHT]) not in audit_log
 
     fleet.previous = {}  # the owner chooses a worse model
-    fleet.run(*guide_command("roleml deliver")[:-1], runs[1].name)
+    assert_output_of(GUIDE, "roleml deliver", fleet.run(*guide_command("roleml deliver")[:-1], runs[1].name))
     fleet.check_morning(10, runs[1])
 
     fleet.end(REFLASHED)

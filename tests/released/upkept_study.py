@@ -23,12 +23,13 @@ from tests.manual import DOCS, type_in
 from tests.programs import ROOT, run_program
 from tests.test_readme import on_a_free_port
 
+PAGE = DOCS / "deploy/upkeep.md"
 DEADLINE_S = 120
 
 
 def blocks_by_heading():
     """Return the page's blocks of commands under each heading. Both of its hosts become this machine."""
-    text = (DOCS / "deploy/upkeep.md").read_text("utf-8")
+    text = PAGE.read_text("utf-8")
     text = text.replace("hub.example.org", "localhost").replace("new.example.org", "127.0.0.1")
     found = {}
     for section in re.split(r"(?m)^#+ ", text)[1:]:
@@ -60,7 +61,13 @@ class Study(ExitStack):
     def type(self, command):
         return type_in(self.home, [command], HOME=str(self.home), XDG_DATA_HOME="", PYTHONPATH=self.package)
 
-    def follow(self, heading, init_flags="", site="north", awaited_log="stands by"):
+    def set_up(self, sites):
+        """Start a broker and a hub as in the tutorial, but with the rules of `rules.yaml`."""
+        self.type(f"roleml {self._up} --host localhost")
+        self.type(f"roleml hub init study --sites {sites} --users alice --device-file rules.yaml")
+        self.start("hub")
+
+    def follow(self, heading, site="north", awaited_log="stands by"):
         """Type the next block under a heading, and return the output. An owner's command starts `site`."""
         said = ""
         for line in self.remaining[heading].pop(0):
@@ -69,7 +76,7 @@ class Study(ExitStack):
             elif line == "roleml join north.invitation --data patients.csv":
                 self.start(site, awaited_log)
             else:
-                said += self.type(line.replace("broker up", self._up).replace("init", f"init {init_flags}"))
+                said += self.type(line.replace("broker up", self._up))
         return said
 
     def start(self, name, awaited_log="stands by"):
