@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from importlib.util import find_spec
 from typing import Any
 
@@ -24,6 +24,7 @@ __all__ = [
     "reading",
     "require_plots",
     "setting",
+    "single_values",
 ]
 
 
@@ -87,6 +88,19 @@ def setting(text: str) -> tuple[str, list[Any]]:
     except yaml.YAMLError as error:
         raise argparse.ArgumentTypeError(f"the value of {name} is not YAML: {values}") from error
     return name, found
+
+
+def single_values(settings: Iterable[tuple[str, list[Any]]], sweep_command: str) -> dict[str, Any]:
+    """Return the value of each `--set` for one run. Raises CommandError if a setting has several."""
+    chosen = {}
+    for name, values in settings:
+        if len(values) != 1:
+            raise CommandError(
+                f"--set {name} has {len(values)} values; '{sweep_command}' runs each of them. "
+                "To pass one list, write it in brackets"
+            )
+        chosen[name] = values[0]
+    return chosen
 
 
 def _number(text: str) -> float:

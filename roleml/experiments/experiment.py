@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from roleml.experiments.short_form.prepare import Prepared
     from roleml.shared.yaml_files import Marks
 
-__all__ = ["CONDUCTOR", "SECTION", "Experiment"]
+__all__ = ["CONDUCTOR", "SECTION", "Experiment", "shift_all_seeds"]
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -598,7 +598,7 @@ class Experiment:
         result = self
         if number and self.written_seeds():  # otherwise, the modules of the application are not needed
             with importing_from(self.sources):
-                result = replace(self, config=_shift_all_seeds(with_shared_seeds(self.config), number))
+                result = replace(self, config=shift_all_seeds(with_shared_seeds(self.config), number))
         return result.changed(seed=_shift_seed(self.seed, number))
 
     def written_seeds(self) -> list[str]:
@@ -734,15 +734,15 @@ def _with_values(section: Any, values: Mapping[str, Any]) -> Any:
     return section
 
 
-def _shift_all_seeds(config: Any, offset: int) -> Any:
+def shift_all_seeds(config: Any, offset: int) -> Any:
     """Return a configuration in which `offset` is added to the value of each key `seed`, at any depth."""
     if isinstance(config, Mapping):
         return {
-            key: _shift_seed(value, offset) if key == "seed" else _shift_all_seeds(value, offset)
+            key: _shift_seed(value, offset) if key == "seed" else shift_all_seeds(value, offset)
             for key, value in config.items()
         }
     if isinstance(config, list):
-        return [_shift_all_seeds(item, offset) for item in config]
+        return [shift_all_seeds(item, offset) for item in config]
     return config
 
 

@@ -15,6 +15,7 @@ __all__ = [
     "CODE",
     "CONFIG",
     "HUB_RECORD",
+    "HUB_SWEEP",
     "IN_RUN",
     "LOG",
     "NOTES",
@@ -62,6 +63,8 @@ LOG = "run.log"
 #: the records of all runs, in the folders of a hub and of a site
 HUB_RECORD = "hub-record.jsonl"
 SITE_RECORD = "site-record.jsonl"
+#: the submitted runs of a sweep at a hub, in the folder of that sweep
+HUB_SWEEP = "hub-sweep.json"
 #: the programs that can get a copy of a run
 TRACKERS = ("mlflow", "tensorboard", "wandb")
 

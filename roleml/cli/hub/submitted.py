@@ -22,7 +22,8 @@ CONFIRM_S = 30.0
 
 def register(commands: Any) -> None:
     """Add the commands to the command line."""
-    stop = add_command(commands, "stop", "stop a submitted run", run_stop, of_run=True)
+    stop = add_command(commands, "stop", "stop a submitted run", run_stop)
+    stop.add_argument("numbers", metavar="ID", type=at_least(1), nargs="+", help="the numbers of the runs")
     add_device(stop)
     stop.add_argument("--reason", metavar="TEXT", help="with --device: a message for the submitter")
     add = add_command(commands, "fetch", "download a submitted run", run_fetch, of_run=True).add_argument
@@ -41,27 +42,32 @@ def register(commands: Any) -> None:
 
 
 def run_stop(arguments: argparse.Namespace) -> int:
-    """Stop a queued or running run. Connected sites stop it immediately, others when they return.
+    """Stop queued or running runs. Connected sites stop them immediately, others when they return.
     With --device, the owner of a site ends its part in a run, or declines a run that waits for approval.
     """
     from roleml.hub.common.status_text import state_and_refusals
 
-    number = arguments.number
+    numbers = sorted(set(arguments.numbers), reverse=True)  # else each stop would start the next run
     record = chosen_device(arguments)
     if record is not None:
-        return stop_here(record, number, arguments.reason or "")
+        return max(stop_here(record, number, arguments.reason or "") for number in numbers)
     if arguments.reason is not None:
         raise CommandError("--reason is for the owner of a site; add --device, or remove it")
     with connected(arguments) as client:
-        if not client.stop_run(number):
-            print(
-                f"the hub is offline; the broker stores the request, and run {number} stops when it is back"
-            )
-            return 0
-        view = client.wait(number, lambda view: "stopping" not in view.waiting.values(), CONFIRM_S)
-    print(printable(f"run {number} {state_and_refusals(view)[0]}"))
-    if view.waiting:
-        print(f"it ends on {', '.join(view.waiting)} when they are back")
+        stopped = []
+        for number in numbers:
+            if client.stop_run(number):
+                stopped.append(number)
+            else:
+                print(
+                    f"the hub is offline; the broker stores the request, and run {number} stops when it is "
+                    "back"
+                )
+        for number in sorted(stopped):
+            view = client.wait(number, lambda view: "stopping" not in view.waiting.values(), CONFIRM_S)
+            print(printable(f"run {number} {state_and_refusals(view)[0]}"))
+            if view.waiting:
+                print(f"it ends on {', '.join(view.waiting)} when they are back")
     return 0
 
 

@@ -51,9 +51,7 @@ def convert_for_hub(experiment: Experiment, say: Callable[[str], object]) -> Exp
     """
     _refuse_keys(experiment)
     section = without_empty(experiment.config.get("experiment") or {})
-    unused = [key for key in section if key not in _KEYS_AT_HUB]
-    for _, keys in _actor_sections(experiment):
-        unused += [key for key in keys if key not in (*KEYS_OF_RUN, *OWN_KEYS, *_ONLY_SHARED, *_REFUSED)]
+    unused = [path[-1] for path in settings_without_effect(experiment)]
     if unused:
         names = ", ".join(map(repr, dict.fromkeys(unused)))
         say(f"note: a hub's run uses real machines with their own settings, and so leaves out {names}")
@@ -72,6 +70,18 @@ def convert_for_hub(experiment: Experiment, say: Callable[[str], object]) -> Exp
         config["roles"] = escaped(config["roles"])  # a list has no templates
     section["actor"] = shared
     return Experiment(experiment.path, config)
+
+
+def settings_without_effect(experiment: Experiment) -> dict[KeyPath, Any]:
+    """Return the values of a handwritten configuration that only a simulation uses, by their places."""
+    section = without_empty(experiment.config.get("experiment") or {})
+    unused: dict[KeyPath, Any] = {
+        ("experiment", key): value for key, value in section.items() if key not in _KEYS_AT_HUB
+    }
+    known = (*KEYS_OF_RUN, *OWN_KEYS, *_ONLY_SHARED, *_REFUSED)
+    for path, keys in _actor_sections(experiment):
+        unused |= {(*path, key): value for key, value in keys.items() if key not in known}
+    return unused
 
 
 def own_keys_of(experiment: Experiment) -> dict[str, dict[str, Any]]:

@@ -38,10 +38,14 @@ class ShownNotes:
         self.caveats.append(caveat)
         self._show(f"warning: {caveat}")
 
+    def for_hub(self) -> list[str]:
+        """Return the caveats and notes in the form in which the hub stores them."""
+        caveats = [note for caveat in self.caveats for note in _as_notes(caveat)]
+        return [*caveats, *(f"{label}: {text}" for label, text in self.lines)]
+
     def send_to_hub(self, client: HubClient, number: int) -> None:
         """Store the notes with a queued run. They are not in its submission, which all sites can read."""
-        notes = [note for caveat in self.caveats for note in _as_notes(caveat)]
-        notes += [f"{label}: {text}" for label, text in self.lines]
+        notes = self.for_hub()
         if not notes:
             return
         try:

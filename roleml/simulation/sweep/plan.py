@@ -8,7 +8,7 @@ import itertools
 import json
 import math
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -268,6 +268,24 @@ def number_of_runs(values: Mapping[str, Any], seeds: int, trials: int | None) ->
     return seeds * min(points, trials or points)
 
 
+def combinations_of(
+    values: Mapping[str, Any], seeds: int, trials: int | None, seed: int
+) -> list[dict[str, Any]]:
+    """Return the different combinations of a sweep's values. With `trials`, the `seed` draws them.
+
+    Raises:
+        ValueError: there are too many runs.
+    """
+    count = number_of_runs(values, seeds, trials)
+    advice = "use fewer values or seeds, or draw some points at random with 'trials'"
+    check_limit("sweep runs", count, f"the sweep has {count:,} runs", advice)
+    if trials is None:
+        combinations = [dict(zip(values, each, strict=True)) for each in itertools.product(*values.values())]
+    else:
+        combinations = random_combinations(values, count // seeds, seed)
+    return list({canonical_json(each): each for each in combinations}.values())
+
+
 def planned(
     experiment: Experiment,
     values: Mapping[str, Any],
@@ -288,16 +306,9 @@ def planned(
             setting replaces another.
         ValueError: there are too many runs.
     """
-    count = number_of_runs(values, seeds, trials)
-    advice = "use fewer values or seeds, or draw some points at random with 'trials'"
-    check_limit("sweep runs", count, f"the sweep has {count:,} runs", advice)
-    if trials is None:
-        combinations = [dict(zip(values, each, strict=True)) for each in itertools.product(*values.values())]
-    else:
-        combinations = random_combinations(values, count // seeds, experiment.seed)
-    different = {canonical_json(each): each for each in combinations}.values()
-    experiments = [(each, _with_settings(experiment, each, lacking)) for each in different]
-    _refuse_equal_configs(experiments)
+    combinations = combinations_of(values, seeds, trials, experiment.seed)
+    experiments = [(each, _with_settings(experiment, each, lacking)) for each in combinations]
+    refuse_equal_configs((chosen, [each.config, each.short]) for chosen, each in experiments)
     runs = []
     # earlier versions had other names for some folders
     undescribed = [each.parent for each in sorted(folder.glob(f"*seed=*/{OUTCOME}"))]
@@ -305,9 +316,8 @@ def planned(
     for number in range(seeds):
         for position, (chosen, first) in enumerate(experiments):
             changed = first.reseeded(number).portable()
-            seed_label = f"random{number + 1}" if changed.seed == -1 else changed.seed
-            own = folder / _folder_name(chosen, seed_label)
-            config = _with_outputs_in_run_folder(changed.config)
+            own = folder / folder_name(chosen, seed_label(changed.seed, number))
+            config = with_outputs_in_run_folder(changed.config)
             if not holds_run(own):
                 own = next((each for each in undescribed if not _changed_settings(each, config)), own)
             runs.append(PlannedRun(own, config, chosen, short_options(first.short), position, first.sources))
@@ -346,17 +356,17 @@ def columns_of(runs: Sequence[PlannedRun]) -> dict[Path, dict[str, str]]:
     return {run.folder: {name: texts[name][i] for name in names} for i, run in enumerate(runs)}
 
 
-def _refuse_equal_configs(experiments: Sequence[tuple[Mapping[str, Any], Experiment]]) -> None:
+def refuse_equal_configs(configs: Iterable[tuple[Mapping[str, Any], Any]]) -> None:
     """Raise SettingError if two combinations give the same configuration: their labels would be untrue."""
     seen: dict[str, Mapping[str, Any]] = {}
-    for chosen, experiment in experiments:
-        first = seen.setdefault(canonical_json([experiment.config, experiment.short]), chosen)
+    for chosen, config in configs:
+        first = seen.setdefault(canonical_json(config), chosen)
         lost = [name for name in chosen if canonical_json(chosen[name]) != canonical_json(first[name])]
         if lost:
             raise SettingError(f"{lost[0]!r} has no effect, because a later setting replaces it; remove one")
 
 
-def _with_outputs_in_run_folder(config: Any) -> Any:
+def with_outputs_in_run_folder(config: Any) -> Any:
     """Return a configuration whose actors write their files to the folder of their run."""
     for each in settings(config):
         *around, key = each.path
@@ -369,9 +379,19 @@ def _with_outputs_in_run_folder(config: Any) -> Any:
     return config
 
 
-def _folder_name(chosen: Mapping[str, Any], seed: int | str) -> str:
+def seed_label(seed: int, repetition: int) -> str:
+    """Return the text for a run's seed in its name. Runs that draw their seeds are numbered."""
+    return f"random{repetition + 1}" if seed == -1 else str(seed)
+
+
+def describe_values(chosen: Mapping[str, Any], seed: str) -> list[str]:
+    """Return texts like "lr=0.1" for a run's settings and its seed."""
+    return [*(f"{name}={format_setting(value)}" for name, value in chosen.items()), f"seed={seed}"]
+
+
+def folder_name(chosen: Mapping[str, Any], seed: str) -> str:
     """Return a run's folder name, like "lr=0.1,seed=0". A hash is added if the text could be ambiguous."""
-    text = ",".join([*(f"{name}={format_setting(value)}" for name, value in chosen.items()), f"seed={seed}"])
+    text = ",".join(describe_values(chosen, seed))
     if file_name(text) == text and all(
         isinstance(each, int | float) or (isinstance(each, str) and _WORD.fullmatch(each))
         for each in chosen.values()
