@@ -118,7 +118,10 @@ def test_six_runs_over_tls_survive_a_killed_submitter_and_a_restart_of_the_hub(e
     assert rows == table(tmp_path / "simulated.csv")
     assert [float(next(row[name] for name in row if name.startswith("loss"))) for row in rows] == [1.5, 5.5]
     simulated, real = (tmp_path / "runs" / name for name in ("sweep-app", "sweep-app-at-hub"))
-    assert {path.name for path in real.iterdir()} == {"hub-sweep.json", *(each.name for each in simulated.iterdir())}
+    assert {path.name for path in real.iterdir()} == {
+        "hub-sweep.json",
+        *(each.name for each in simulated.iterdir()),
+    }
     code, text = run_program(tmp_path, "roleml", "compare", str(simulated), str(real), "--csv", "both.csv")
     assert code == 0, text
     assert sorted(row["place"] for row in table(tmp_path / "both.csv")) == ["hub", "hub", "local", "local"]
@@ -130,7 +133,7 @@ def test_trainings_share_one_study_and_wait_for_the_approval_of_a_site(world):
     for shift, site in enumerate(SITES):
         rows = "".join(f"{n % 7 + shift},{n % 3},{'xy'[n % 7 > 3]}\n" for n in range(200))
         (folder / f"{site}.csv").write_text(f"a,b,label\n{rows}")
-        world.configure(site, data={"t.csv": str(folder / f"{site}.csv")}, approval=site == "pi1")
+        world.configure(site, data={"t.csv": str(folder / f"{site}.csv")}, approve=site == "pi1")
     options = {"model": "mlp", "data": "t.csv", "target": "label", "rounds": 2, "seed": 4}
     write(folder / "train.yaml", {"federated": options, "fleet": {"at_least": 2}})
     world.start_all("hub", *SITES)

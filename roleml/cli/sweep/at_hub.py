@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import argparse
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -20,14 +21,16 @@ from roleml.hub.at_user.sweep_queue import SweepQueue
 from roleml.hub.common.login import user_login
 from roleml.hub.common.messages import OPEN
 from roleml.hub.common.status_text import state_and_refusals
+from roleml.hub.common.submission import Submission
 from roleml.runs.compare.differences import differences, relevant_settings
 from roleml.runs.finding import runs_in
-from roleml.runs.folder import LOG
+from roleml.runs.folder import HUB_SWEEP, LOG
 from roleml.runs.json_values import plain
 from roleml.runs.lock import locked
 from roleml.runs.place import AT_HUB
 from roleml.runs.user_code import present_modules
 from roleml.shared.interruptions import Interruption, StopSignals
+from roleml.shared.paths import exists
 from roleml.shared.printable import printable, shortened, without_passwords
 from roleml.shared.shell import join_words
 from roleml.shared.units import counted, some_of
@@ -63,6 +66,7 @@ def carry_out_at_hub(
 @contextmanager
 def _opened_ledger(folder: Path) -> Iterator[SweepLedger]:
     """Lock the folder of a sweep, and yield its ledger. Raises CommandError if it has simulated runs."""
+    is_new = not exists(folder)
     try:
         with locked(folder):
             if any(AT_HUB not in run.details for run in runs_in(folder) if run.folder.parent == folder):
@@ -74,8 +78,9 @@ def _opened_ledger(folder: Path) -> Iterator[SweepLedger]:
             yield ledger
             ledger.delete_unused_files()
     finally:
-        with suppress(OSError):  # it is empty only if nothing was submitted
-            folder.rmdir()
+        if is_new and not exists(folder / HUB_SWEEP):  # nothing was submitted
+            with suppress(OSError):
+                folder.rmdir()
 
 
 class _Sweep:
@@ -198,7 +203,7 @@ class _Sweep:
         if entry is None:
             return ["this sweep has not submitted it"]
         plan = self._plans[name]
-        configs = [relevant_settings(_without_drawn_seed(each)) for each in (entry.config, plan.run.config)]
+        configs = [relevant_settings(plain(each)) for each in (entry.config, plan.run.config)]
         changed = [f"{setting} was {old}" for setting, (old, _) in differences(configs).items()]
         if plan.draft.is_strict and not entry.is_strict:
             changed.append("it had --no-strict")
@@ -213,32 +218,27 @@ class _Sweep:
 
     def _pack(self, due: Sequence[HubPlan], *, repeats_all: bool) -> bool:
         """Store the submissions of all due runs before any is sent. Return False if a study fails."""
-        contents = self._ledger.contents
         if repeats_all:  # the sites' data may have changed
             self._forget_ended_first_runs()
         packed = {}
         with _each_message_once(self._say) as say:
-            notes = {plan.name: ShownNotes(say) for plan in due}
-            study = self._arguments.study
-            completions = [
-                prepare_draft(plan.draft, notes[plan.name], study, self._queue.queue_first_run)
-                for plan in due
-            ]
-            for plan in due:
-                submission = completions.pop(0)(self._client)
+            checked = deque(self._check(plan, say) for plan in due)  # all mistakes show before a study begins
+            while checked:
+                plan, notes, complete = checked.popleft()
+                submission = complete(self._client)
                 if submission is None:
                     return False
-                for line in describe_sent(submission.study):
+                study = submission.study
+                for line in describe_sent(study):
                     say(line)
                 self._ledger.store(submission)
-                files = submission.study.files
                 packed[plan.name] = Entry(
                     submission.digest,
                     plan.values,
                     plain(plan.run.config),
-                    checksums_of({path: files[sent] for path, sent in submission.study.used.items()}),
+                    checksums_of({path: study.files[sent] for path, sent in study.used.items()}),
                     plan.draft.is_strict,
-                    notes[plan.name].for_hub(),
+                    notes.for_hub(),
                 )
         kept = [entry for name, entry in self._pending().items() if name not in packed]
         _require_one_version([*kept, *packed.values()])
@@ -246,9 +246,17 @@ class _Sweep:
         if replaced and (stopped := self._queue.stop(replaced)):
             self._say(f"--again has stopped {counted(len(stopped), 'unfinished run')} of this sweep")
         self._entries.update(packed)
-        contents.is_repetition = self._arguments.again
+        self._ledger.contents.is_repetition = self._arguments.again
         self._ledger.save()
         return True
+
+    def _check(
+        self, plan: HubPlan, say: Callable[..., None]
+    ) -> tuple[HubPlan, ShownNotes, Callable[[HubClient], Submission | None]]:
+        """Check a run. Return it with its notes, and the function that completes its submission."""
+        notes = ShownNotes(say)
+        draft = plan.draft.with_fleet({})  # this draws a `draw_seed` of -1
+        return plan, notes, prepare_draft(draft, notes, self._arguments.study, self._queue.queue_first_run)
 
     def _forget_ended_first_runs(self) -> None:
         first_runs = self._ledger.contents.first_runs
@@ -273,13 +281,6 @@ class _Sweep:
         for plan in self._plans.values():
             if plan.run.done:
                 plan.run.save_options()  # this sweep may have another order
-
-
-def _without_drawn_seed(config: Mapping[str, object]) -> object:
-    """Return a plain configuration without `fleet.draw_seed`, which each command may draw anew."""
-    copy = plain(config)
-    copy["fleet"].pop("draw_seed", None)
-    return copy
 
 
 def _require_one_version(entries: Sequence[Entry]) -> None:

@@ -16,6 +16,8 @@ from roleml.hub.at_user.live_runs import settings_without_effect
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.common.gate import Gate
 from roleml.runs.compare.differences import canonical_json
+from roleml.runs.settings import replaced
+from roleml.shared.collections.nested import value_at
 from roleml.shared.paths import is_dir
 from roleml.shared.usage import CommandError
 from roleml.simulation.command_line import read_experiment
@@ -83,7 +85,7 @@ def plan_for_hub(
     seeds = arguments.seeds or options.seeds
     try:
         combinations = combinations_of(values, seeds, options.trials, experiment.seed)
-        drafts = [_first_draft(experiment.path, chosen, arguments) for chosen in combinations]
+        drafts = [_first_draft(experiment, chosen, arguments) for chosen in combinations]
         refuse_equal_configs(zip(combinations, map(_configuration_of, drafts), strict=True))
         _refuse_sweep_without_effect(drafts)
         plans = []
@@ -100,16 +102,19 @@ def plan_for_hub(
     return plans
 
 
-def _first_draft(file: Path, chosen: Mapping[str, Any], arguments: argparse.Namespace) -> Draft:
+def _first_draft(base: Experiment, chosen: Mapping[str, Any], arguments: argparse.Namespace) -> Draft:
     """Return a combination's draft with the first seed. Only settings for generated roles are left open."""
     key = arguments.sign or os.environ.get("ROLEML_SIGN")
-    draft = Draft.read(file, Path(key) if key else None, chosen, {}, arguments.purpose or "")
+    draft = Draft.read(base.path, Path(key) if key else None, chosen, {}, arguments.purpose or "")
     draft = replace(draft, is_strict=arguments.strict)
     if draft.fleet.deliver_as and not Gate.of(draft.fleet).is_manual:
         raise CommandError(
             "with 'deliver_as', each run of the sweep could replace the model in use; remove it from "
             "'fleet', or add 'deliver_if: manual', and choose a run with 'roleml deliver'"
         )
+    written = value_at(base.short or base.config, "fleet", "draw_seed")
+    if chosen.get("fleet.draw_seed", chosen.get("draw_seed", written)) == -1:  # each run draws its own
+        draft = replace(draft, config=replaced(draft.config, ("fleet", "draw_seed"), -1))
     flags = {"commands": arguments.instructions, "seed": arguments.seed, "clock": arguments.clock}
     if is_short(draft.config):
         return _with_settings_in_options(draft, without_empty(flags))

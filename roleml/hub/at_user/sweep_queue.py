@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import shutil
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -18,13 +19,14 @@ from roleml.hub.at_user.sweep_ledger import Entry, SweepLedger, checksums_of
 from roleml.hub.at_user.watching import Say
 from roleml.hub.common.messages import OPEN, RunView
 from roleml.hub.common.status_text import explain_state, state_and_refusals
-from roleml.hub.common.submission import Submission
+from roleml.hub.common.submission import Study, Submission
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.compare.differences import canonical_json
 from roleml.runs.folder import LOG, RUN, holds_run
 from roleml.runs.reading.reader import Run as StoredRun
 from roleml.runs.report.page import write_page
 from roleml.runs.run import Run
+from roleml.runs.settings import replaced, settings
 from roleml.shared.files_in_use import move
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.paths import exists
@@ -105,9 +107,7 @@ class SweepQueue:
 
     def queue_first_run(self, _: HubClient, submission: Submission) -> int:
         """Queue a study or survey, and return its number. All runs that need an equal one share it."""
-        study = submission.study
-        content = [asdict(replace(study, nonce="", files={})), checksums_of(study.files)]
-        (key,) = checksums_of({"": canonical_json(content).encode()}).values()
+        key = _checksum_of_question(submission.study)
         first_runs = self._ledger.contents.first_runs
         digest = first_runs.get(key, "")
         earlier = self.find([digest]).get(digest) if digest else None
@@ -250,6 +250,15 @@ class SweepQueue:
                 self._say("the hub is offline; the sweep continues when it is back")
                 has_warned = True
             time.sleep(POLL_S)
+
+
+def _checksum_of_question(study: Study) -> str:
+    """Return a checksum that is equal for studies which ask the same, whatever their random values are."""
+    content = {**asdict(replace(study, nonce="")), "files": checksums_of(study.files)}
+    for each in settings(content):
+        if each.path[-2:] == ("fleet", "draw_seed"):
+            content = replaced(content, each.path, None)
+    return hashlib.sha256(canonical_json(content).encode()).hexdigest()
 
 
 def _delay_of(view: RunView) -> object:
