@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import csv
 import json
-import shutil
-from pathlib import Path
 
 import pytest
 
-from roleml.hub.common.messages import OPEN
 from tests.broker.fixtures import vhost_on
 from tests.broker.provisioned import PASSWORD
 from tests.broker.test_tls import certificates, encrypted  # noqa: F401  # fixtures
