@@ -81,7 +81,9 @@ class SweepQueue:
     def _find_in_record(self, digests: Collection[str]) -> dict[str, RunView]:
         """Return the states of archived and deleted runs. The hub would take their submissions as new."""
         lines, _ = self._client.get_record()
-        ends = {line.digest: line for line in lines if line.digest in digests and line.event in _ENDS}
+        lines = [line for line in lines if line.digest in digests and line.event in _ENDS]
+        lines.sort(key=lambda line: line.event == DELETED)  # a quick deletion may be recorded before the end
+        ends = {line.digest: line for line in lines}
         views = {}
         for digest, line in ends.items():
             if line.event == DELETED:

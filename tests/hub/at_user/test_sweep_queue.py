@@ -1,4 +1,4 @@
-"""`roleml sweep --broker` with the hub's role in this process. The test ends the runs, which get no process."""
+"""`roleml sweep --broker` with the hub's role in this process. The runs get no process."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
-import yaml
 
 from roleml.cli.main import main
 from roleml.hub.at_user.client import HubClient
@@ -38,7 +37,7 @@ def kill():
 
 
 class Lab:
-    """A hub at which `while_waiting` happens whenever the sweep waits. By default, the oldest run finishes."""
+    """A hub that calls `while_waiting` whenever the sweep waits. By default, the oldest run finishes."""
 
     def __init__(self, place, monkeypatch, capsys):
         self.place = place
@@ -236,9 +235,10 @@ def test_again_replaces_all_runs_and_continues_after_an_interruption(lab):
 
 def test_a_download_that_is_killed_leaves_no_half_and_no_second_copy(lab, monkeypatch):
     for step in ("downloads.write_page", "sweep_queue.write_page"):
-        with monkeypatch.context() as patch, pytest.raises(Killed):
+        with monkeypatch.context() as patch:
             patch.setattr(f"roleml.hub.at_user.{step}", lambda _: kill())
-            lab.sweep()
+            with pytest.raises(Killed):
+                lab.sweep()
         assert (FOLDER / "seed=0").exists() == (step == "sweep_queue.write_page")
     lab.sweep()
     assert sorted(path.name for path in FOLDER.iterdir()) == ["hub-sweep.json", "seed=0"]
@@ -311,10 +311,10 @@ def test_a_training_gets_its_options_and_seeds(lab):
 
 
 def test_each_run_draws_its_own_seeds_and_the_same_command_still_finds_it(lab):
-    config = yaml.safe_load(Path("app.yaml").read_text())
-    write(Path("app.yaml"), {**config, "fleet": {"draw_seed": -1}})
+    fleet = {"open": True, "draw_seed": -1}
+    write(Path("train.yaml"), {"federated": {**TRAINING, "per_round": 2}, "fleet": fleet})
     for _ in range(2):
-        lab.sweep("--seed", "-1", "--seeds", "2")
+        lab.sweep("--seed", "-1", "--seeds", "2", file="train.yaml")
     drawn = [(each.config["experiment"]["seed"], each.fleet.draw_seed) for each in lab.studies.values()]
     assert len({-1, *drawn[0], *drawn[1]}) == 5
     assert lab.tables == [[1, 2], [1, 2]]
