@@ -60,10 +60,10 @@ def finish(program):
 
 
 def table(file):
-    """Return the rows of a table, without the costs, which depend on the machines."""
+    """Return the rows of a table, without the ids of the runs."""
     with file.open() as opened:
         rows = list(csv.DictReader(opened))
-    return [{name: row[name] for name in row if not name.startswith(("bytes", "seconds"))} for row in rows]
+    return [{name: row[name] for name in row if name != "ids"} for row in rows]
 
 
 @pytest.fixture
@@ -138,7 +138,7 @@ def test_trainings_share_one_study_and_wait_for_the_approval_of_a_site(world):
 
     def approve(number):
         world.until(lambda: any(number in site.unapproved_runs for site in world.client().overview().devices))
-        code, text = run_program(folder, "roleml", "approve", str(number), "--device", "pi1.yaml")
+        code, text = run_program(folder, "roleml", "runs", "--approve", str(number), "--device", "pi1.yaml")
         assert code == 0, text
 
     killed = sweep(world, *words)

@@ -93,7 +93,8 @@ class RecordedRun:
         Else None.
         """
         if self.run is not None and self.run.state != "complete":
-            return ": ".join([self.run.state, *(self.run.reason or "").splitlines()[:1]])
+            reason = (self.run.reason or "").removeprefix(f"{self.run.state}: ")  # as a hub writes it
+            return ": ".join([self.run.state, *reason.splitlines()[:1]])
         if self.gaps:
             return f"its record has gaps: {self.gaps[0]}"
         return None
