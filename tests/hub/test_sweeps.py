@@ -138,7 +138,7 @@ def test_trainings_share_one_study_and_wait_for_the_approval_of_a_site(world):
 
     def approve(number):
         world.until(lambda: any(number in site.unapproved_runs for site in world.client().overview().devices))
-        code, text = run_program(folder, "roleml", "runs", "--approve", str(number), "--device", "pi1.yaml")
+        code, text = run_program(folder, "roleml", "runs", "pi1.yaml", "--approve", str(number))
         assert code == 0, text
 
     killed = sweep(world, *words)
