@@ -79,7 +79,7 @@ def test_a_sweep_has_the_values_of_a_site_and_submits_nothing_when_it_is_repeate
     for _ in range(2):
         finish(sweep(world, "app.yaml", "--set", "x=1,2", "--csv", "table.csv"))
         rows = table(world.folder / "table.csv")
-        assert [float(next(row[name] for name in row if name.startswith("loss"))) for row in rows] == [1, 2]
+        assert [float(row["loss"]) for row in rows] == [1, 2]
     assert [run.values for run in world.client().overview().runs] == ["x=1, seed=0", "x=2, seed=0"]
 
 
@@ -113,7 +113,7 @@ def test_six_runs_over_tls_survive_a_killed_submitter_and_a_restart_of_the_hub(e
         assert [run.state for run in world.client().overview().runs] == ["finished"] * 6
     rows = table(tmp_path / "real.csv")
     assert rows == table(tmp_path / "simulated.csv")
-    assert [float(next(row[name] for name in row if name.startswith("loss"))) for row in rows] == [1.5, 5.5]
+    assert [float(row["loss"]) for row in rows] == [1.5, 5.5]
     simulated, real = (tmp_path / "runs" / name for name in ("sweep-app", "sweep-app-at-hub"))
     assert {path.name for path in real.iterdir()} == {
         "hub-sweep.json",
@@ -121,7 +121,8 @@ def test_six_runs_over_tls_survive_a_killed_submitter_and_a_restart_of_the_hub(e
     }
     code, text = run_program(tmp_path, "roleml", "compare", str(simulated), str(real), "--csv", "both.csv")
     assert code == 0, text
-    assert sorted(row["place"] for row in table(tmp_path / "both.csv")) == ["hub", "hub", "local", "local"]
+    both = sorted((row["loss"], row["runs"]) for row in table(tmp_path / "both.csv"))
+    assert both == [("1.5", "3"), ("1.5", "3"), ("5.5", "3"), ("5.5", "3")]
 
 
 @pytest.mark.long
