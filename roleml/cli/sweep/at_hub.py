@@ -294,7 +294,7 @@ def _require_one_version(entries: Sequence[Entry]) -> None:
 
 @contextmanager
 def _each_message_once(show: Callable[..., None]) -> Iterator[Callable[..., None]]:
-    """Yield a function like `show` that omits repetitions, and omit those of the packing's warnings too."""
+    """Yield a function like `show` that omits repetitions. Repeated warnings of the log are omitted too."""
     seen: set[object] = set()
 
     def add_if_new(message: object) -> bool:

@@ -62,7 +62,7 @@ class SweepQueue:
         self._shown_delay: object = None
 
     def find(self, digests: Collection[str]) -> dict[str, RunView]:
-        """Return the states of those of the submissions that the hub has, or has deleted."""
+        """Return the state of each of these submissions that the hub has, or has deleted."""
         self._patiently(partial(self._look, digests))
         views = self._unlisted | self._listed
         return {digest: views[digest] for digest in digests if digest in views}
@@ -100,7 +100,7 @@ class SweepQueue:
         return sorted(number for digest, number in (numbers | self._sent).items() if digest in digests)
 
     def stop(self, digests: Collection[str]) -> list[int]:
-        """Stop those of the runs that have not ended, and return their numbers."""
+        """Stop each of these runs that has not ended, and return their numbers."""
         self.find(digests)
         numbers = self.open_numbers(digests)
         for number in reversed(numbers):  # else each stop would start the next run
