@@ -18,6 +18,7 @@ from weakref import WeakSet
 
 from roleml.core.context import Context, Relationships, ambient_context
 from roleml.shared.files_in_use import is_in_use
+from roleml.shared.output import owner_stream
 from roleml.shared.paths import exists
 from roleml.shared.printable import encodable, printable, without_surrogates
 from roleml.shared.suggestions import did_you_mean
@@ -176,9 +177,10 @@ class _Console(Sink):
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            text = with_priority(self.format(record), record.levelno, sys.stdout)
-            sys.stdout.write(encodable(text, sys.stdout) + "\n")
-            sys.stdout.flush()
+            stream = owner_stream(sys.stdout)
+            text = with_priority(self.format(record), record.levelno, stream)
+            stream.write(encodable(text, stream) + "\n")
+            stream.flush()
         except Exception:  # noqa: BLE001  # as in every handler: logging must not break the logging code
             self.handleError(record)
 

@@ -40,6 +40,7 @@ from roleml.runs.baseline_guard import caveats_against_totals
 from roleml.runs.compat import LossUnit
 from roleml.runs.earlier_files import output_files
 from roleml.runs.folder import CONFIG, IN_RUN, KNOWN_ROWS, OUTCOME, PREDICTOR, RUN, holds_run
+from roleml.runs.input_files import INPUT_CHECKSUMS, input_checksums
 from roleml.runs.notes import RunNotes, add_notes
 from roleml.runs.options import OPTIONS, ROUND_SHAPE
 from roleml.runs.place import AT_HUB
@@ -94,6 +95,8 @@ def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) 
             on_error.pop_all()
         run.result = outcome.result
         record_guarantee(run)
+        if experiment.short is None and (checksums := input_checksums(experiment.config, run.time)):
+            run.details[INPUT_CHECKSUMS] = checksums
         outcome = replace(outcome, result=run.result, run=run)
         outcome = with_checkpoint_warnings(outcome, experiment, run.details.get(RESUME_WARNING))
         end_run(experiment, run, outcome, describe_model(experiment))

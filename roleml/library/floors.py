@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 from functools import cache
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.caveats import CaveatKind
+from roleml.shared.output import tell_owner
 from roleml.shared.paths import exists
 
 FLOORS = "ROLEML_FLOORS"
@@ -173,7 +173,7 @@ def impose(given: Floors, file: Path) -> None:
 @cache
 def warn_owner(text: str) -> None:
     """Write a warning to the site's own log, once. Unlike a logged warning, it never leaves the site."""
-    sys.stderr.write(f"{OWNER_WARNING}{text}\n")
+    tell_owner(f"{OWNER_WARNING}{text}")
 
 
 def record_rare_rows() -> None:

@@ -5,29 +5,48 @@ from __future__ import annotations
 import filecmp
 import hashlib
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from roleml.library.conductor.helpers import unescaped
 from roleml.runs.settings import Setting, replaced, settings
+from roleml.shared.collections.nested import value_at
 from roleml.shared.paths import exists
 
 #: the name of the checksum in the settings of a run
 DATA_CHECKSUM = "data_checksum"
+#: the key in the details of a simulated run for its `input_checksums`
+INPUT_CHECKSUMS = "input_checksums"
 #: The arguments with which the library's datasets get their files.
 _PATH_ARGUMENTS = {"source", "file", "folder"}
+#: The keys under which a role or its elements get their arguments.
+_OPTIONS = {"options", "constructor_args"}
 #: The checksum reads this much. Further data count only with their names and sizes.
 _MOST_BYTES = 64_000_000
 _BLOCK_BYTES = 1 << 20
 
 
-def data_checksum(config: Any) -> str | None:
-    """Return a checksum of the data files that a configuration names, or None if none is on this machine."""
+def data_checksum(config: Any, roots: Collection[str] = ()) -> str | None:
+    """Return a checksum of the data files that a configuration names, or None if none is on this machine.
+
+    These are the paths of its datasets, and any value that is one of the `roots`, or a path below one.
+    """
+    paths = data_paths(config)
+    return _checksum_of([*paths, *sorted(_paths_below(roots, config).difference(paths))])
+
+
+def _paths_below(roots: Collection[str], config: Any) -> set[Path]:
+    paths = {Path(each.value) for each in settings(config) if roots and isinstance(each.value, str)}
+    return {path for path in paths if any(map(path.is_relative_to, roots))}
+
+
+def _checksum_of(paths: Iterable[Path]) -> str | None:
     digest = hashlib.sha256()
     bytes_left = _MOST_BYTES
     has_files = False
-    for path in data_paths(config):
+    for path in paths:
         for file in _data_files(path):
             digest.update(os.fsencode(f"{file.relative_to(path)} {file.stat().st_size}\n"))
             if bytes_left and os.access(file, os.R_OK):  # otherwise, the dataset reports the error
@@ -39,6 +58,34 @@ def data_checksum(config: Any) -> str | None:
     if has_files:
         return digest.hexdigest()[:8]
     return None
+
+
+def input_checksums(config: Any, began: float) -> dict[str, str]:
+    """Return a checksum for each path that a finished run's roles have got as an option, and only read.
+
+    These are files, and the folders of `fleet.data`. One that has changed since the time `began` counts as an
+    output. The paths of datasets are left to `data_checksum`.
+    """
+    declared = value_at(config, "fleet", "data")
+    names = {
+        unescaped(each.value)
+        for each in settings(config)
+        if isinstance(each.value, str) and _OPTIONS & {*each.names} and not _is_dataset_path(each)
+    }
+    checksums = {}
+    for name in sorted(names):
+        path = Path(name)
+        if os.path.isfile(name) or (isinstance(declared, str) and path.is_relative_to(declared)):
+            with suppress(OSError):  # another run has just removed it
+                is_input = all(file.stat().st_mtime < began for file in _data_files(path))
+                if is_input and (checksum := _checksum_of([path])):
+                    checksums[name] = checksum
+    return checksums
+
+
+def changed_inputs(checksums: Mapping[str, str]) -> list[str]:
+    """Return the paths in a result of `input_checksums` that still exist, but with another content."""
+    return [name for name, before in checksums.items() if _checksum_of([Path(name)]) not in (before, None)]
 
 
 def data_paths(config: Any) -> list[Path]:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import hashlib
 import os
 import platform
+import re
 import subprocess
 import sys
 import zipfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import roleml
 from roleml.shared.build import build_id
@@ -22,8 +23,13 @@ from roleml.shared.printable import without_passwords
 from roleml.shared.replacing import replacing
 from roleml.shared.shell import join_words
 
+if TYPE_CHECKING:
+    from importlib.metadata import Distribution
+
 _PACKAGES = ("numpy", "scikit-learn", "torch", "torchvision", "transformers", "peft", "xgboost")
 _GIT_TIMEOUT_S = 10.0
+#: A line of `top_level.txt`, or the beginning of a package's or a module's line in `RECORD`.
+_TOP_LEVEL = re.compile(r"^(?!__)(\w+)(?:$|/|\.py,|\.[\w.-]*(?:so|pyd),)", re.MULTILINE)
 
 
 def command_line() -> str:
@@ -36,8 +42,55 @@ def command_line() -> str:
 
 def versions() -> dict[str, str]:
     """Return the versions of RoleML, Python, and installed machine-learning packages such as torch."""
-    own_versions = {"roleml": roleml.__version__, "build": build_id(), "python": platform.python_version()}
-    return own_versions | _installed_versions(tuple(_import_folder_times()))
+    return _own_versions() | _installed_versions(tuple(_import_folder_times()))
+
+
+def _own_versions() -> dict[str, str]:
+    return {"roleml": roleml.__version__, "build": build_id(), "python": platform.python_version()}
+
+
+def imported_packages(outside: Path) -> set[str]:
+    """Return the top-level modules of this process, without the standard library and those in a folder."""
+    modules = sys.modules.copy()
+    names = {name for name in modules if "." not in name} - sys.stdlib_module_names
+    files = {name: getattr(modules[name], "__dict__", {}).get("__file__") for name in names}
+    return {name for name, file in files.items() if not str(file).startswith(f"{outside}{os.sep}")}
+
+
+def versions_of(packages: Collection[str]) -> dict[str, str]:
+    """Return the versions of RoleML, Python, and the distributions that provide these top-level modules."""
+    found: dict[str, str] = {}
+    for distribution, provided in _distributions(tuple(_import_folder_times())):
+        if not provided.isdisjoint(packages):
+            # The description follows the header, and may have any length.
+            header = _read_metadata(distribution, "METADATA", "PKG-INFO").partition("\n\n")[0]
+            fields = dict(re.findall(r"^(Name|Version): *(\S+)", header, re.MULTILINE))
+            if fields.keys() == {"Name", "Version"}:
+                found.setdefault(fields["Name"].lower(), fields["Version"])  # Python imports the first
+    return dict(sorted(found.items())) | _own_versions()
+
+
+@lru_cache(maxsize=1)
+def _distributions(_folder_times: tuple[tuple[str, int], ...]) -> list[tuple[Distribution, set[str]]]:
+    """Return each distribution with its top-level modules. The argument is only the key of the cache.
+
+    `metadata.packages_distributions` looks at each installed file, which takes seconds.
+    """
+    from importlib import metadata  # not needed by `roleml --help`
+
+    return [
+        (each, set(_TOP_LEVEL.findall(_read_metadata(each, "top_level.txt", "RECORD"))))
+        for each in metadata.distributions()
+    ]
+
+
+def _read_metadata(distribution: Distribution, *names: str) -> str:
+    """Return the first of these files that a distribution has in a readable form, or an empty text."""
+    for name in names:
+        with suppress(OSError, ValueError):
+            if text := distribution.read_text(name):
+                return text
+    return ""
 
 
 def _import_folder_times() -> Iterator[tuple[str, int]]:

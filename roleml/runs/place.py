@@ -16,6 +16,8 @@ AT_HUB = "hub"
 SITE_CHECKSUMS = "data_checksums"
 #: the key for the names of the data sets that each site has read; "*" stands for its data for all runs
 SITE_DATA_SETS = "data_sets"
+#: the key for the versions of the imported packages, by machine; only a downloaded run has it
+MACHINE_VERSIONS = "machine_versions"
 #: the key for the fate of each site that has failed or left, in words; only a downloaded run has it
 FAILED_SITES = "failed_sites"
 #: the key for the reason why the hub holds the model back; only a downloaded run has it

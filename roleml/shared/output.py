@@ -25,6 +25,24 @@ NOBODY_READS = 141
 _COMMAND = re.compile(r"""(\w+=\S+ |\$env:\w+=".*"; )?roleml """)
 _SHELL_WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|\S)+""")
 
+_owner_stream: TextIO | None = None
+
+
+def reserve_owner_stream(stream: TextIO) -> None:
+    """Keep RoleML's log and notes apart from what this process prints, which may leave the machine."""
+    global _owner_stream  # like `sys.stdout`, it belongs to the process
+    _owner_stream = stream
+
+
+def owner_stream(default: TextIO) -> TextIO:
+    """Return the stream of `reserve_owner_stream`, or else the default."""
+    return _owner_stream or default
+
+
+def tell_owner(text: str) -> None:
+    """Write a line that only the owner of this machine reads. A logger would send it to others."""
+    owner_stream(sys.stderr).write(f"{text}\n")
+
 
 def can_draw(stream: TextIO) -> bool:
     """Tell whether rich is installed, and the stream is a terminal with a movable cursor."""

@@ -66,7 +66,7 @@ def run_stop(arguments: argparse.Namespace) -> int:
 
 
 def run_fetch(arguments: argparse.Namespace) -> int:
-    """Download a run's settings, metrics, logs and model, write its report, and print the result."""
+    """Download a run's settings, metrics, logs, model and files, write its report, and print the result."""
     from roleml.hub.at_user.downloads import fetch
     from roleml.runs.run import BEST_SO_FAR, Run
 

@@ -67,6 +67,14 @@ class HubState:
         """Return the folder that the server of a run writes."""
         return self.runs / str(int(number))
 
+    def returned_folder_of(self, number: int) -> Path:
+        """Return the folder with the prints, versions and files that machines have returned from a run."""
+        return self.runs.with_name("returned") / str(int(number))
+
+    def drafts_folder_of(self, number: int) -> Path:
+        """Return the folder with the returned files of a run that have arrived only in part."""
+        return self.returned_folder_of(number).with_suffix(".drafts")
+
     def orders_of(self, name: str) -> Orders:
         """Return the runs and the offered models of a site. The caller holds the lock."""
         return replace(self.schedule.orders(name), offers=self.deliveries.offers_for(name))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 from roleml.hub.at_hub.hub_state import HubState, require
@@ -23,28 +24,25 @@ class RunFiles:
 
     def list_files(self, user: str, number: int) -> dict[str, tuple[int, int]]:
         """Return the size and the time of change of each file of a run."""
-        folder = self._run_folder(user, number)
         found = {}
-        for file in folder.rglob("*"):
-            try:
-                if is_file(file) and not file.is_symlink():
-                    found[file.relative_to(folder).as_posix()] = file.stat().st_size, file.stat().st_mtime_ns
-            except FileNotFoundError:  # a draft that the server has renamed
-                continue
+        for folder in self._run_folders(user, number):
+            for file in folder.rglob("*"):
+                with suppress(FileNotFoundError):  # a draft that the server has renamed
+                    if is_file(file) and not file.is_symlink():
+                        status = file.stat()
+                        found[file.relative_to(folder).as_posix()] = status.st_size, status.st_mtime_ns
         return found
 
     def read_file(self, user: str, number: int, name: str, offset: int) -> bytes | None:
         """Return up to `CHUNK_BYTES` of a file of a run, or None if it no longer exists."""
-        folder = self._run_folder(user, number)
-        path = (folder / name).resolve()
-        require(path.is_relative_to(folder), "that is not a file of the run")
-        try:
-            with open_regular_file(folder, path.relative_to(folder)) as file:
+        for folder in reversed(self._run_folders(user, number)):
+            path = (folder / name).resolve()
+            require(path.is_relative_to(folder), "that is not a file of the run")
+            with suppress(FileNotFoundError), open_regular_file(folder, path.relative_to(folder)) as file:
                 self._record_fetch(user, number)
                 file.seek(offset)
                 return file.read(CHUNK_BYTES)
-        except FileNotFoundError:
-            return None
+        return None
 
     def _record_fetch(self, user: str, number: int) -> None:
         """Record that a user has read files of a run, at most once in `FETCH_S` for each state of the run."""
@@ -58,7 +56,7 @@ class RunFiles:
             self._fetched[key] = now
         self._hub.record_event("fetched", ticket, user)
 
-    def _run_folder(self, user: str, number: int) -> Path:
-        """Return the folder with a run's results. Raises CallerError if the caller may not see the run."""
-        with self._hub.as_user(user, number) as visible:
-            return self._hub.folder_of(visible[number].number).resolve()
+    def _run_folders(self, user: str, number: int) -> list[Path]:
+        """Return the server's folder and the returned output. Raises CallerError for a run of others."""
+        with self._hub.as_user(user, number):
+            return [self._hub.folder_of(number).resolve(), self._hub.returned_folder_of(number).resolve()]

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import math
 import re
-from collections.abc import Collection, Iterable
-from contextlib import nullcontext
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
 from roleml.hub.at_user.client import HubClient
@@ -13,13 +14,15 @@ from roleml.hub.at_user.own_transfers import SayLine, showing_download
 from roleml.hub.at_user.shown_notes import caveats_in_notes
 from roleml.hub.common.messages import CHUNK_BYTES, HUB, OPEN, RunView
 from roleml.hub.common.reasons import display_reason
-from roleml.hub.common.status_text import plain_error, split_failure, state_and_refusals
+from roleml.hub.common.returned import SENDS_PRINTS, SITE_FILES, VERSIONS
+from roleml.hub.common.status_text import abbreviate_names, plain_error, split_failure, state_and_refusals
 from roleml.hub.execution.supervisor import SERVER_STOP_S
 from roleml.library.caveats import Caveat, read_caveats
-from roleml.library.recorder.logs import LOGS, LogLine, LogReader
+from roleml.library.recorder.logs import LAST_BYTES, LOGS, PRINTS, LogLine, LogReader
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.folder import RUN, RUNS
 from roleml.runs.notes import Line, RunNotes, add_notes
-from roleml.runs.place import FAILED_SITES, HELD_BACK
+from roleml.runs.place import FAILED_SITES, HELD_BACK, MACHINE_VERSIONS
 from roleml.runs.reading.reader import Run as StoredRun
 from roleml.runs.report.page import write_page
 from roleml.runs.run import Run, State
@@ -36,6 +39,9 @@ REPORTED = (".json", ".jsonl", ".yaml")
 #: the different warnings in the logs that `RunWarnings` returns
 _MOST_LOGGED = 20
 _MORE = "further warnings are only in the run's log: use 'roleml fetch', then 'roleml logs'"
+#: the longest wait for the last prints of an ended run, and the wait for its files that needs no explanation
+LAST_PRINTS_S = 15.0
+_SILENT_WAIT_S = 3.0
 
 
 class RunCopy:
@@ -61,7 +67,8 @@ class RunCopy:
             file = (self.folder / name).resolve()
             if not file.is_relative_to(self.folder):
                 raise CommandError(f"the hub names a file outside of the run's folder: {name!r}")
-            is_wanted = not self._only or file.suffix in self._only or name in self._only
+            is_output = name == PRINTS or name.startswith(f"{SITE_FILES}/")
+            is_wanted = not self._only or name in self._only or (file.suffix in self._only and not is_output)
             if is_wanted and state != self._copied.get(name):
                 changed.append(name)
         stored = self._stored_bytes = dict.fromkeys(changed, 0)
@@ -70,6 +77,8 @@ class RunCopy:
             showing_download(self._client, say, total, lambda: sum(stored.values())) if say else nullcontext()
         ):
             for_each_overlapping(lambda name: self._download(name, files[name]), changed)
+        if RUN in self._copied and VERSIONS in self._copied:
+            _record_versions(self.folder)
         if RUN in self._copied and view.state in _STATES:  # only the hub knows why
             run = Run.read(self.folder)
             run.state = _STATES[view.state]
@@ -110,6 +119,14 @@ class RunCopy:
             self._copied[name] = state
 
 
+def _record_versions(folder: Path) -> None:
+    """Store in a downloaded run the versions that its machines have returned."""
+    run = Run.read(folder)
+    entries = map(json.loads, (folder / VERSIONS).read_bytes().split(b"\n")[:-1])
+    run.details[MACHINE_VERSIONS] = {entry["machine"]: entry["versions"] for entry in entries}
+    run.save()
+
+
 def _record_held_back(folder: Path, view: RunView) -> None:
     """Store in a downloaded run why its model is held back, or remove that after `roleml deliver`."""
     run = Run.read(folder)
@@ -138,20 +155,31 @@ def _describe_failures(view: RunView) -> dict[str, str]:
     return texts
 
 
+class RunLog:
+    """A reader of a log of a run at a hub, such as `PRINTS`. It keeps a copy in a folder."""
+
+    def __init__(self, client: HubClient, number: int, folder: Path, name: str) -> None:
+        self._copy = RunCopy(client, number, folder, [name])
+        self._reader = LogReader(folder / name)
+
+    def read_new(self, view: RunView, last_bytes: int = LAST_BYTES) -> list[LogLine]:
+        """Download the log, and return the last of the lines that have appeared since the last call."""
+        self._copy.update(view)
+        return self._reader.new(last_bytes)
+
+
 class RunWarnings:
     """The warnings of a run that goes on, from its logs and from the hub, each once."""
 
     def __init__(self, client: HubClient, number: int, folder: Path) -> None:
-        self._copy = RunCopy(client, number, folder, [LOGS])
-        self._reader = LogReader(folder / LOGS)
+        self._log = RunLog(client, number, folder, LOGS)
         self._logged: set[str] = set()
         self._of_hub: list[str] = []
 
     def read_new(self, view: RunView) -> list[str]:
         """Download the run's log, and return the warnings that have appeared since the last call."""
-        self._copy.update(view)
         lines = []
-        for text in (_format_warning(line) for line in self._reader.new() if line.is_warning):
+        for text in (_format_warning(line) for line in self._log.read_new(view) if line.is_warning):
             if without_round(text) not in self._logged and len(self._logged) <= _MOST_LOGGED:
                 self._logged.add(without_round(text))
                 lines.append(text if len(self._logged) <= _MOST_LOGGED else _MORE)
@@ -171,6 +199,39 @@ def _format_warning(line: LogLine) -> str:
     return f"warning from {line.actor}: {first}"
 
 
+def follow_with_last_prints(client: HubClient, number: int) -> Iterator[RunView | None]:
+    """Work like `HubClient.follow`, but yield the end only after the last prints and causes of death."""
+
+    def has_all(view: RunView) -> bool:
+        may_tell_cause = view.state == "failed" and "stopping" in view.waiting.values()
+        return view.state in OPEN or not (may_tell_cause or SENDS_PRINTS in view.sending.values())
+
+    for view in client.follow(number):
+        latest = view
+        if view is not None and not has_all(view):
+            with suppress(MsgConnectionError):  # the end is known
+                latest = client.wait(number, has_all, LAST_PRINTS_S)
+        yield latest
+
+
+def wait_for_files(client: HubClient, number: int, say: SayLine | None = None) -> RunView:
+    """Return the state of a run. If it has ended, first wait until the hub has all that it will get now.
+
+    `say` names the sites that take long, and those that are away with unsent output.
+    """
+    view = client.wait(number, lambda view: view.state in OPEN or HUB not in view.waiting, SERVER_STOP_S)
+    if view.sending:
+        view = client.wait(number, lambda view: not view.sending, _SILENT_WAIT_S)
+    if view.sending:
+        if say:
+            say(f"waiting for the files of {abbreviate_names(list(view.sending))}")
+        view = client.wait(number, lambda view: not view.sending, math.inf)
+    if view.sending_later and say:
+        sites = abbreviate_names(view.sending_later)
+        say(f"warning: prints or files of {sites} may be missing; fetch again when it is back at work")
+    return view
+
+
 def fetch(
     client: HubClient,
     number: int,
@@ -187,7 +248,7 @@ def fetch(
     Raises:
         CommandError: the run has no files, or the folder has something else.
     """
-    view = client.wait(number, lambda view: view.state in OPEN or HUB not in view.waiting, SERVER_STOP_S)
+    view = wait_for_files(client, number, say)
     described = client.ask("read-file", number=number, name=RUN, offset=0)
     if described is None:
         raise CommandError(

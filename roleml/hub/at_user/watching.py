@@ -10,13 +10,14 @@ from time import monotonic
 from typing import Protocol
 
 from roleml.hub.at_user.client import HubClient
-from roleml.hub.at_user.downloads import RunWarnings
+from roleml.hub.at_user.downloads import RunLog, RunWarnings, follow_with_last_prints
 from roleml.hub.at_user.own_transfers import transfer_interval_s
 from roleml.hub.common.delivery import UNDELIVERABLE
 from roleml.hub.common.messages import OPEN, SLOW_TO_START, RunView
 from roleml.hub.common.reasons import display_reason
-from roleml.hub.common.status_text import explain_state, progress_cells
+from roleml.hub.common.status_text import describe_places, explain_state, progress_cells
 from roleml.library.caveats import SiteAbsence
+from roleml.library.recorder.logs import PRINTS
 from roleml.library.recorder.progress import BATCHES_S, LEAST_SHARE
 from roleml.library.recorder.transfers import transfer_lines
 from roleml.messaging.exceptions import MsgConnectionError
@@ -36,18 +37,21 @@ class Say(Protocol):
 
 
 def watch(client: HubClient, number: int, say: Say) -> RunView:
-    """Show each change of a run, its warnings, and the sites that it waits for. Return its final state."""
+    """Show each change of a run, its prints and warnings, and the sites it waits for. Return its final state."""
     view = None
     has_seen_it_open = False
     shown_status: object = ()
     shown_position = ""
     shown_lines: list[str] = []
+    shown_hosts: dict[str, str] = {}
+    shown_prints = 0
     logs_due_s = 0.0
     batches_due_s = 0.0
     transfers_due_s = 0.0
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         warnings = RunWarnings(client, number, Path(folder))
-        for view in client.follow(number):
+        prints = RunLog(client, number, Path(folder), PRINTS)
+        for view in follow_with_last_prints(client, number):
             if view is None:
                 if shown_status is not None:
                     say("the hub is offline; the run continues when it is back")
@@ -55,6 +59,14 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
                 shown_lines = []
                 continue
             has_seen_it_open |= view.state in OPEN
+            if view.hosts != shown_hosts and (places := describe_places(view)):
+                say(places)
+            shown_hosts = view.hosts
+            if view.printed_lines != shown_prints:
+                with suppress(MsgConnectionError):  # the next turn says so
+                    for printed in prints.read_new(view):
+                        say(f"{printed.actor} | {printed.text.expandtabs()}")
+                    shown_prints = view.printed_lines
             # the warnings of a failed run would repeat its error
             if view.state != "failed" and (view.state not in OPEN or monotonic() > logs_due_s):
                 with suppress(MsgConnectionError):  # the next turn says so

@@ -10,7 +10,7 @@ import hashlib
 import hmac
 import json
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -32,9 +32,12 @@ def machine_secret(folder: Path) -> str:
     return file.read_text(encoding="utf-8")
 
 
-def site_checksum(configs: Mapping[str, Any], secret: str) -> str | None:
-    """Return the checksum of the files that the actors of a machine read, or None if they name none."""
-    if not secret or (plain := data_checksum(configs)) is None:
+def site_checksum(configs: Mapping[str, Any], secret: str, data: Collection[str] = ()) -> str | None:
+    """Return the checksum of the files that the actors of a machine read, or None if they name none.
+
+    `data` are paths of the machine. They count wherever a role gets them, and not only in a dataset.
+    """
+    if not secret or (plain := data_checksum(configs, data)) is None:
         return None
     return hmac.digest(secret.encode(), plain.encode(), "sha256").hex()[:8]
 
@@ -51,7 +54,10 @@ def changed_data_warning(sites: Sequence[str]) -> str:
 class PartChecksum:
     """The checksum of a site's data in one run. A change remains known, even if it is undone later."""
 
-    def __init__(self, folder: Path, configs: Mapping[str, Any], secret: str) -> None:
+    def __init__(
+        self, folder: Path, configs: Mapping[str, Any], secret: str, data: Collection[str] = ()
+    ) -> None:
+        self._data = data
         self._first = folder / "first-checksum"
         self._other = folder / "other-checksum"
         self._configs = configs
@@ -59,7 +65,7 @@ class PartChecksum:
 
     def __call__(self) -> str | None:
         """Read the data again. Return the checksum of their first change, or else the one they began with."""
-        now = site_checksum(self._configs, self._secret) or ""
+        now = site_checksum(self._configs, self._secret, self._data) or ""
         if not exists(self._first):
             replace_text(self._first, now)
         elif not self.has_changed and now != self._first.read_text(encoding="utf-8"):

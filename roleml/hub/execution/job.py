@@ -11,6 +11,7 @@ from pathlib import Path
 
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import Assignment, from_mapping
+from roleml.hub.common.submission import Study
 from roleml.hub.common.untrusted_files import open_regular_file, replace_entry
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.library.floors import LOADER_WORKERS, SITE_ENCODING, SUBMITTED
@@ -27,6 +28,8 @@ ASSIGNMENT = "assignment.json"
 BEGAN = "began"
 #: A server that finds this file only saves the best model so far.
 STOPPED = "stopped"
+#: The file in which a process names the versions of the packages that it has imported.
+IMPORTED = "imported.json"
 #: The variable with the broker's URL, which may have a password.
 BROKER = "ROLEML_RUN_BROKER"
 #: Its value in an owner's trial, which sends nothing.
@@ -55,11 +58,17 @@ class Job:
     #: only for a trial: the site's file, and all files with its login, which a sandbox hides
     settings_file: str = ""
     login_files: list[str] = field(default_factory=list)
+    #: True if the supervisor wants the file `IMPORTED`
+    wants_versions: bool = False
 
     @property
     def run_id(self) -> str:
         """The id that names the run's files on this machine: see `run_files.py`."""
         return Path(self.results).name
+
+    def data_of(self, study: Study) -> list[str]:
+        """Return the machine's paths that a run's own roles may get. Generated roles have datasets."""
+        return list(self.settings.data.values()) if study.actors else []
 
     @staticmethod
     def read(folder: Path) -> Job:
@@ -90,6 +99,7 @@ def process_environment(
     environment = {"ROLEML_SHARE": "none", **inherited, **settings.environment, BROKER: broker}
     environment.pop("ROLEML_BROKER", None)
     environment.setdefault("USE_HUB_KERNELS", "0")  # else transformers downloads compiled code
+    environment["PYTHONUNBUFFERED"] = "1"  # also for `printf` in compiled code, and for child processes
     environment[SUBMITTED] = "1"
     environment[SITE_LAUNCHER] = settings.launcher or ""
     environment[SITE_ENCODING] = settings.encoding or ""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from pathlib import Path
@@ -13,6 +12,7 @@ from roleml.core.role.base import Role
 from roleml.library.caveats import Caveat
 from roleml.library.models.elements import is_instance_by_name
 from roleml.runs.json_values import plain
+from roleml.shared.output import tell_owner
 from roleml.shared.replacing import replace_text
 
 
@@ -53,4 +53,4 @@ def _write_scores(file: Path, scores: Mapping[str, Any]) -> None:
     main = [
         f"{name} {value:.4g}" for name, value in scores.items() if type(value) is float and "." not in name
     ]
-    sys.stderr.write(f"this site's own scores: {', '.join(main)}; see {file}\n")  # a logger would send them
+    tell_owner(f"this site's own scores: {', '.join(main)}; see {file}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import sys
 from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
@@ -15,6 +14,7 @@ from roleml.library.models.sent_weights import sent_pretrained_folder
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.json_values import plain
 from roleml.shared.collections.nested import value_at
+from roleml.shared.output import tell_owner
 from roleml.shared.replacing import replace_text, replacing
 
 
@@ -48,4 +48,4 @@ def _write_model(role: Any, folder: Path, config: Mapping[str, Any], short: Any,
             from roleml.library.prediction.calibration import OWN, Calibration, write_calibrations
 
             write_calibrations(folder, {OWN: Calibration.measure(model, role.dataset().dataset.data)})
-    sys.stderr.write(f"this site's personal model is in {folder}\n")  # a logger would send the line
+    tell_owner(f"this site's personal model is in {folder}")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import datetime
 import re
-import sys
 import threading
 from collections.abc import Mapping
 from pathlib import Path
 
 from roleml.hub.common.untrusted_files import read_beginning
+from roleml.shared.output import tell_owner
 
 #: the file for tracebacks, in the site's folder of a run
 ERROR_LOG = "errors.log"
@@ -39,7 +39,7 @@ class ErrorLog:
                     file.write(f"{now}\n{traceback.rstrip()}\n\n")
             except OSError as error:
                 note = f"{self._file} cannot be written: {error.strerror}\n{traceback}"
-        sys.stderr.write(f"{note}\n")  # a logger would send it
+        tell_owner(note)
 
 
 def first_error_in(log: Path) -> str:

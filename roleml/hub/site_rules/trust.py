@@ -42,3 +42,15 @@ def with_trusted_digest(settings: DeviceSettings, user: str, digest: str) -> Dev
     if not digest or not may_trust_by_digest(settings, user):
         return settings
     return replace(settings, trusts={**settings.trusts, user: _DIGEST + digest})
+
+
+def sharing_key(settings: DeviceSettings, user: str) -> str | None:
+    """Return the key that must have signed a user's run for its prints, files and versions to leave.
+
+    No censor can judge these. So there is no such key unless the machine's file `trusts` all of the user's
+    code, and has neither rules for its data nor approvals.
+    """
+    has_rules = settings.rules_of_process or settings.has_keys
+    has_approvals = settings.approve or settings.ask_to_trust
+    works_for_user = settings.works_for is None or user in settings.works_for
+    return settings.trusts.get(user) if works_for_user and not (has_rules or has_approvals) else None

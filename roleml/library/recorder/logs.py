@@ -21,6 +21,9 @@ from roleml.library.recorder.writers import open_to_append
 from roleml.shared.paths import exists
 
 LOGS = "logs.jsonl"
+#: The file with the lines that a submitted run has printed, in the same format, and their `logger`.
+PRINTS = "prints.jsonl"
+PRINT_LOGGER = "print"
 #: An actor's event channel with its log, which its native role emits.
 CHANNEL = "log"
 LAST_BYTES = 4_000_000

@@ -280,7 +280,7 @@ class ArrivingTasks:
         envelope, crashes = task.envelope, _count_in(headers, "crashes")
         text = (
             f"{envelope.where} was dead-lettered: actor {self._name} died {crashes} times while running it; "
-            f"the broker keeps it in the queue {topology.dead_queue(self._name)}"
+            "the broker keeps it in the dead-letter queue of that actor"
         )
         if TRIAL in headers:
             text += ". Other tasks ran beside it, and one of them may be the cause"

@@ -31,6 +31,7 @@ from roleml.runs.compare.differences import (
     setting_title,
     without_seeds,
 )
+from roleml.runs.compare.origins import origin_warnings
 from roleml.runs.compare.own_models import (
     is_score,
     keeps_own_models,
@@ -269,6 +270,7 @@ def compare(
         if client_metrics:
             warnings.append(f"the row of {folder} has {client_metrics}, as measured by its clients")
     warnings += _mixed_clock_warnings(runs)
+    warnings += origin_warnings([each.run for each in runs if each.run is not None])
     warnings += quorum_warnings(runs)
     warnings += _caveat_warnings(runs)
 

@@ -32,7 +32,13 @@ from roleml.runs.compare.differences import (
 from roleml.runs.compare.versions import keys_of_one_version
 from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CODE, CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
-from roleml.runs.input_files import DATA_CHECKSUM, data_checksum, with_moved_paths
+from roleml.runs.input_files import (
+    DATA_CHECKSUM,
+    INPUT_CHECKSUMS,
+    changed_inputs,
+    data_checksum,
+    with_moved_paths,
+)
 from roleml.runs.json_values import plain
 from roleml.runs.lock import locked
 from roleml.runs.notes import RunNotes
@@ -140,6 +146,7 @@ class PlannedRun:
         saved = (run.settings or {}).get(DATA_CHECKSUM)
         if not changed and saved is not None and saved != data_checksum(self.config):
             changed.append("its data files have changed")
+        changed += [f"{path} has changed" for path in changed_inputs(run.details.get(INPUT_CHECKSUMS, {}))]
         edited = changed_modules(self.folder / CODE, self.sources, self.config)
         changed += [f"{name} has been edited" for name in edited]
         if changed:

@@ -187,7 +187,7 @@ def test_the_output_of_a_process_keeps_its_levels(machine: Machine, caplog: pyte
         "MemoryError: the cause": "ERROR",
         "a later line": "INFO",
     }
-    machine.started[0].print("\n".join(levels).encode())
+    machine.started[0].print("".join(f"{line}\n" for line in levels).encode())
     assert [each.levelname for each in caplog.records] == list(levels.values())
 
 
