@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.role.exceptions import CallerError, RoleInteractionError
+from roleml.core.status import StatusError
 from roleml.hub.common.messages import BUSY_S, HUB, IDLE_S
 from roleml.hub.common.returned import MOST_FILES, FilePiece, is_portable_path
 from roleml.hub.common.untrusted_files import open_regular_file
@@ -84,7 +85,7 @@ class Courier:
                 reason = explain(error) if isinstance(error, OSError) else error
                 logger.warning("the output of run %d stays here: %s", box.label.run.number, reason)
                 is_open = False
-            except RoleInteractionError:  # the hub is offline
+            except RoleInteractionError, StatusError:  # the hub is offline, or this program stops
                 return False
             if not is_open:
                 del self._progress[box]

@@ -11,6 +11,7 @@ from __future__ import annotations
 import binascii
 import faulthandler
 import io
+import math
 import os
 import sys
 import threading
@@ -116,8 +117,9 @@ class OutputReader:
         """Return the unfinished lines that have waited for `UNFINISHED_S`. With infinity, return all."""
         lines = []
         if now_s - self._read_s >= UNFINISHED_S:
-            lines += self._add(_UNFRAMED, self._unread, self._read_s)
-            self._unread = b""
+            unframed, mark, frame = self._unread.partition(_MARK[:1])  # the rest of a frame will follow
+            lines += self._add(_UNFRAMED, unframed, self._read_s)
+            self._unread = b"" if math.isinf(now_s) else mark + frame
         for writer, (text, added_s) in list(self._unfinished.items()):
             if now_s - added_s >= UNFINISHED_S:
                 del self._unfinished[writer]

@@ -1,0 +1,76 @@
+"""The packages, commits and input files of runs, and the warnings about their differences."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import sys
+from pathlib import Path
+
+import pytest
+
+from roleml import runs
+from roleml.cli.main import main
+from roleml.runs.compare.origins import origin_warnings
+from roleml.runs.origin import imported_packages, versions_of
+from roleml.runs.run import Run
+
+ROLE = """
+from pathlib import Path
+import roleml.essentials as rml
+
+class Reader(rml.Role, rml.Runnable):
+    metrics = rml.Metrics()
+
+    def __init__(self, corpus, log):
+        super().__init__()
+        self.corpus, self.log = Path(corpus), Path(log)
+
+    def run(self):
+        with self.log.open("a") as file:
+            file.write("a run\\n")
+        self.metrics.log(1, loss=float(self.corpus.read_text()))
+"""
+CONFIG = """
+profiles:
+  - name: a
+    roles: {reader: {class: corpus_reader.Reader, options: {corpus: corpus.txt, log: log.txt}}}
+"""
+
+
+def test_the_versions_are_those_of_the_distributions_of_the_imported_modules():
+    versions = versions_of({"yaml", "msgpack", "no_such_module"})
+    expected = {name: importlib.metadata.version(name) for name in ("pyyaml", "msgpack")}
+    assert versions.keys() - expected.keys() == {"roleml", "build", "python"}
+    assert versions.items() >= expected.items()
+    assert "pytest" in imported_packages(outside=Path("code").absolute())
+    assert imported_packages(outside=Path(pytest.__file__).parent).isdisjoint(("pytest", "json"))
+
+
+def test_a_comparison_names_the_packages_and_commits_that_differ():
+    def run(name, commit, versions):
+        details = {"hub": {}, "machine_versions": {"pi1": versions, "pi2": versions, "hub": {"numpy": "1"}}}
+        return Run(Path(name), name, code={"commit": commit * 40}, details=details)
+
+    first = run("a", "1", {"numpy": "2.6", "scipy": "1.18"})
+    assert list(origin_warnings([first, run("b", "1", {"numpy": "2.6"})])) == []
+    assert list(origin_warnings([first, run("b", "2", {"numpy": "2.7"})])) == [
+        "the runs had different versions of numpy at pi1, pi2: 2.6 in a; 2.7 in b",
+        "the runs come from different commits: 11111111 in a; 22222222 in b",
+    ]
+
+
+@pytest.mark.extra  # a sweep draws a plot
+def test_a_sweep_and_a_comparison_notice_an_edited_input_of_an_own_role(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    for name, text in {"corpus_reader.py": ROLE, "app.yaml": CONFIG, "corpus.txt": "1", "log.txt": ""}.items():
+        Path(name).write_text(text)
+    sweep = ["sweep", "app.yaml", "--seeds", "1", "-o", "swept"]
+    assert main(sweep) == 0
+    Path("log.txt").write_text("an output may change")
+    assert main(sweep) == 0
+    Path("corpus.txt").write_text("2")
+    assert main(sweep) == 2
+    assert "corpus.txt has changed" in capsys.readouterr().err
+    assert main(["simulate", "app.yaml", "--seed", "7", "-o", "later"]) == 0
+    assert any("different data in corpus.txt" in text for text in runs.compare("swept", "later").warnings)
