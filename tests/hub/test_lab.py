@@ -52,14 +52,19 @@ def submit(world, channel, *flags, site="pi1"):
         "options": {"corpus": "corpus.txt", "notes": "$run/trace.txt"},
         "impl": {"model": model},
     }
-    center = {"class": "lab_roles.Center", "options": {"channel": channel, "hold": str(world.folder / "hold")}}
+    center = {
+        "class": "lab_roles.Center",
+        "options": {"channel": channel, "hold": str(world.folder / "hold")},
+    }
     profiles = [
         {"name": "center", "roles": {"center": center}, "relationships": {"worker": ["w1/worker"]}},
         {"name": "w1", "roles": {"worker": worker}},
     ]
     config = {"profiles": profiles, "fleet": {"data": "corpus.txt", "devices": site}}
     write(world.folder / "project" / "app.yaml", config)
-    submitter = world.command("alice", "submit", "project/app.yaml", "--sign", "keys/alice.key", "--watch", *flags)
+    submitter = world.command(
+        "alice", "submit", "project/app.yaml", "--sign", "keys/alice.key", "--watch", *flags
+    )
     return submitter, submitter.line_with("submitted as run").split()[3]
 
 

@@ -203,7 +203,11 @@ def test_nothing_leaves_while_the_rules_are_unknown_or_after_the_owners_stop(lab
 
 def test_output_outlasts_restarts_of_the_hub_and_the_site_and_lost_answers(lab):
     results = lab.begin()
-    content = {"empty": b"", "deep/er/model 12.30 \N{GREEK SMALL LETTER ALPHA}.bin": os.urandom(350), "b": b"b" * 130}
+    content = {
+        "empty": b"",
+        "deep/er/model 12.30 \N{GREEK SMALL LETTER ALPHA}.bin": os.urandom(350),
+        "b": b"b" * 130,
+    }
     for name, data in content.items():
         (results / name).parent.mkdir(parents=True, exist_ok=True)
         (results / name).write_bytes(data)

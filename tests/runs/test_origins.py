@@ -63,7 +63,12 @@ def test_a_comparison_names_the_packages_and_commits_that_differ():
 def test_a_sweep_and_a_comparison_notice_an_edited_input_of_an_own_role(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", sys.path[:])
-    for name, text in {"corpus_reader.py": ROLE, "app.yaml": CONFIG, "corpus.txt": "1", "log.txt": ""}.items():
+    for name, text in {
+        "corpus_reader.py": ROLE,
+        "app.yaml": CONFIG,
+        "corpus.txt": "1",
+        "log.txt": "",
+    }.items():
         Path(name).write_text(text)
     sweep = ["sweep", "app.yaml", "--seeds", "1", "-o", "swept"]
     assert main(sweep) == 0
