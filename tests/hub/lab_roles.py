@@ -1,4 +1,5 @@
 """Roles that print, write files and crash. The tests copy this module, and submit it as a user's code."""
+# ruff: noqa: T201
 
 from __future__ import annotations
 

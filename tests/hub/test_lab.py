@@ -1,4 +1,4 @@
-"""A researcher's view of runs on real processes: prints, causes of death, files, and what a run has run on."""
+"""A researcher's view of runs on real processes: prints, causes of death, files, and origins."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from roleml import runs
 from roleml.library.recorder.logs import PRINTS, read_logs
 from roleml.runs.run import Run
 from tests.broker.fixtures import vhost_on
@@ -160,7 +159,8 @@ def test_compare_names_the_site_whose_data_for_an_own_role_have_changed(world):
         assert submitter.end() == 0, submitter.text
         folders.append(fetch(world, number))
         assert json.loads((folders[-1] / "sites/w1/own.json").read_text()) == {"weight": 3}
-    assert any("had different data at pi1" in text for text in runs.compare(*folders).warnings)
+    code, table = run_program(world.folder, "roleml", "compare", *map(str, folders))
+    assert (code, "had different data at pi1" in table) == (0, True), table
 
 
 @pytest.mark.long

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from roleml import runs
 from roleml.cli.main import main
 from roleml.runs.compare.origins import origin_warnings
 from roleml.runs.origin import imported_packages, versions_of
@@ -78,4 +77,5 @@ def test_a_sweep_and_a_comparison_notice_an_edited_input_of_an_own_role(tmp_path
     assert main(sweep) == 2
     assert "corpus.txt has changed" in capsys.readouterr().err
     assert main(["simulate", "app.yaml", "--seed", "7", "-o", "later"]) == 0
-    assert any("different data in corpus.txt" in text for text in runs.compare("swept", "later").warnings)
+    assert main(["compare", "swept", "later"]) == 0
+    assert "different data in corpus.txt" in "".join(capsys.readouterr())

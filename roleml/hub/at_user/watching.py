@@ -37,7 +37,7 @@ class Say(Protocol):
 
 
 def watch(client: HubClient, number: int, say: Say) -> RunView:
-    """Show each change of a run, its prints and warnings, and the sites it waits for. Return its final state."""
+    """Show each change of a run, its prints, warnings and awaited sites. Return its final state."""
     view = None
     has_seen_it_open = False
     shown_status: object = ()
