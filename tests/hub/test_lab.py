@@ -115,7 +115,7 @@ def test_prints_arrive_while_a_run_goes_on_and_a_stopped_run_has_its_files_and_o
     assert versions.keys() == {"hub", "pi1"}
     assert versions["pi1"]["pyyaml"] == importlib.metadata.version("PyYAML")
     assert versions["pi1"]["python"] == platform.python_version()
-    assert "pytest" not in versions["pi1"]
+    assert "jsonschema" not in versions["pi1"]  # it is installed, but not imported
     at_site = [file for file in (world.folder / "roleml-pi1").rglob("*") if file.is_file()]
     assert not [file for file in at_site if b"alice.key" in file.read_bytes()]
 
