@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.metadata
 import json
 import platform
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -85,6 +86,7 @@ def commit_project(folder):
     return subprocess.check_output([*git, "rev-parse", "HEAD"], text=True).strip()
 
 
+@pytest.mark.long
 def test_prints_arrive_while_a_run_goes_on_and_a_stopped_run_has_its_files_and_origin(world):
     commit = commit_project(world.folder / "project")
     (world.folder / "hold").touch()
@@ -174,3 +176,14 @@ def test_a_site_with_a_rule_works_but_returns_no_output(world):
     assert Run.read(folder).details["machine_versions"].keys() == {"hub"}
     assert not (folder / "sites").exists()
     assert "worker at 42" in world.log("clinic")
+
+
+@pytest.mark.long
+def test_watch_and_fetch_say_where_the_files_above_the_limit_are(world):
+    submitter, number = submit(world, "work", "--set", "fleet.max_files_mb=0")
+    assert submitter.end() == 0, submitter.text
+    for text in (submitter.text, run_command(world, "fetch", number, "-o", "limited")):
+        kept = re.search(r"warning: pi1: not fetched from (.+): 2 files", text)
+        assert kept, text
+        assert Path(kept[1], "trace.txt").exists()
+    assert not (world.folder / "limited" / "sites").exists()

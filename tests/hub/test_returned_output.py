@@ -256,7 +256,7 @@ def test_links_special_files_odd_names_and_the_owners_tracebacks_stay(lab, tmp_p
     lab.end()
     lab.send()
     assert lab.files().keys() == {"versions.jsonl", "sites/w1/kept"}
-    assert "5 names of a link" in lab.warnings()[0]
+    assert lab.warnings()[0].endswith("links, and files that are special, unreadable or oddly named (5)")
 
 
 def piece(name, size=1, offset=0, data=b"x"):

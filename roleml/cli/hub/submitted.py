@@ -81,8 +81,8 @@ def run_fetch(arguments: argparse.Namespace) -> int:
         say(f"run {view.number} has not finished: {view.state}, {position}")
         if has_model:
             say_result(stored)
-        for each in view.warnings:
-            say(f"warning: {each}")
+    for each in view.output_warnings if view.state == "finished" else view.warnings:
+        say(f"warning: {each}")
     print(folder)
     return 0
 

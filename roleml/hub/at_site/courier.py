@@ -162,7 +162,7 @@ def _choose_files(box: Outbox) -> tuple[list[tuple[str, int]], str]:
             limit = f"{MOST_FILES:,} files"
         remarks.append(f"{amount} above the limit of {limit}")
     if unfit:
-        remarks.append(f"{counted(unfit, 'name')} of a link, a special file, or a file that cannot be sent")
+        remarks.append(f"links, and files that are special, unreadable or oddly named ({unfit})")
     return chosen, f"not fetched from {folder}: {'; '.join(remarks)}" if remarks else ""
 
 
