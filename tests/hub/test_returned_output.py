@@ -155,7 +155,7 @@ def test_a_site_that_trusts_the_code_and_has_no_rules_returns_prints_versions_an
     assert json.loads(files["versions.jsonl"]) == {"machine": "north", "versions": {"numpy": "2.6.1"}}
     assert files["sites/w1/rows.csv"] == (results / "rows.csv").read_bytes()
     assert not list(lab.machine.folder.glob("outbox/*"))
-    assert not lab.machine.parts.outboxes.states()
+    assert not lab.machine.parts.sending()
 
 
 @pytest.mark.parametrize("rule", RULES)
@@ -185,7 +185,7 @@ def test_a_rule_that_comes_later_keeps_what_is_not_yet_sent(lab, rule):
     lab.set_rules(**{rule: RULES[rule]})
     lab.is_offline = False
     lab.send()
-    assert (lab.messages, lab.machine.parts.outboxes.states()) == ([], {})
+    assert (lab.messages, lab.machine.parts.sending()) == ([], {})
     assert (results / "rows.csv").exists()
 
 
@@ -194,11 +194,11 @@ def test_nothing_leaves_while_the_rules_are_unknown_or_after_the_owners_stop(lab
     lab.process.print(b"a\n")
     lab.fault = "its file of settings is invalid"
     lab.send()
-    assert lab.machine.parts.outboxes.states()
+    assert lab.machine.parts.sending()
     lab.fault = ""
     lab.machine.parts._record = SimpleNamespace(is_stopped=lambda _: True, count=lambda *_: None)
     lab.send()
-    assert (lab.messages, lab.machine.parts.outboxes.states()) == ([], {})
+    assert (lab.messages, lab.machine.parts.sending()) == ([], {})
 
 
 def test_output_outlasts_restarts_of_the_hub_and_the_site_and_lost_answers(lab):

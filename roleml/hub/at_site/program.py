@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from roleml.core.logs import configure_logging
 from roleml.hosting.foreground import FAILED, run_gracefully, start
 from roleml.hosting.launch import chosen_broker
 from roleml.hosting.ready_file import prepare_ready_file, present_while
+from roleml.hub.at_site.courier import Courier
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_site.trial import WaitingRuns
 from roleml.hub.common.login import login
@@ -256,10 +258,13 @@ def stand_by(
             record.show_lockout("")
         add_roles(actor, folder)
         waiting = WaitingRuns(folder, settings_file, login_files) if record else None
-        actor.add_role("device", Device(settings, parts, keys=keys, record=record, waiting=waiting))
+        device = Device(settings, parts, keys=keys, record=record, waiting=waiting)
+        actor.add_role("device", device)
         mailbox_of(actor).on_presence(on_presence)
         actor.when_returned(lambda *_: failed.set())
         start(actor, signals)
+        courier = Courier(parts, partial(device.call, HUB_ROLE))
+        threading.Thread(target=courier.run, name="roleml-courier", daemon=True).start()
         pause_s = TEND_S
         try:
             with present_while(actor.is_connected, ready_file):
@@ -274,6 +279,7 @@ def stand_by(
                     pause_s = next_tend_pause_s(parts, pause_s)
                     parts.wait_for_work(pause_s)
         finally:
+            courier.stop()
             parts.close()
 
     code = run_gracefully(lambda: _wait_for_broker(connect, settings().wait_for_broker_s), serve)

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import Assignment, from_mapping
-from roleml.hub.common.returned import SENDS_FILES, SENDS_PRINTS, PrintedLine
+from roleml.hub.common.returned import PrintedLine
 from roleml.library.recorder.writers import open_to_append
 from roleml.shared.files_in_use import delete_folder
 from roleml.shared.replacing import replace_text
@@ -149,10 +149,6 @@ class Outboxes:
     def all(self) -> list[Outbox]:
         with self._lock:
             return list(self._boxes)
-
-    def states(self) -> dict[str, str]:
-        """Return the value of `CheckIn.sending`."""
-        return {box.label.run.token: SENDS_FILES if box.sends_files else SENDS_PRINTS for box in self.all()}
 
 
 def _delete(folder: Path) -> None:

@@ -53,12 +53,16 @@ class Idle:
 
     def __init__(self) -> None:
         self.wanted: list[tuple[int, bytes]] = []
+        self.crashes: dict[str, str] = {}
 
     def want(self, runs: Any) -> None:
         self.wanted = [(each.number, packed) for each, packed in runs]
 
     def paused(self) -> str:
         return ""
+
+    def sending(self) -> dict[str, str]:
+        return {}
 
     def activities(self) -> dict[str, Activity]:
         return {}

@@ -51,7 +51,7 @@ class Site:
         own = {"name": "north", "folder": "north", "data": {"patients": "north.csv"}}
         self.settings = read_settings(DeviceSettings, None, **own, **rules)
         self.record = SiteRecord(Path("north"))
-        self.supervisor = Mock(paused=str, activities=dict)
+        self.supervisor = Mock(paused=str, activities=dict, sending=dict, crashes={})
         self.device = Device(lambda: self.settings, self.supervisor, record=self.record)
         self.device.call = self._answer
         self.runs, self.packed, self.told = {}, {}, {}

@@ -84,7 +84,7 @@ def test_a_restarted_site_keeps_its_part_and_downloads_only_a_damaged_submission
     folder = place.folder / "parts" / run.token
     folder.mkdir(parents=True)
     (folder / "submission").write_bytes(sent.for_sites().pack()[:kept_bytes])
-    supervisor = Mock(paused=str, activities=dict)
+    supervisor = Mock(paused=str, activities=dict, sending=dict, crashes={})
     record = Mock(folder=place.folder, **{"verdict.return_value": ""})
     device = Device(lambda: DeviceSettings(name="north"), supervisor, record=record)
     device.call = place.north.call

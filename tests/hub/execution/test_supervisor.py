@@ -231,7 +231,8 @@ def test_a_process_has_a_successor_unless_it_has_finished_or_failed_by_its_own_f
     ("code", "lives_s", "error"),
     [(-9, 599, "its process died 5 times (SIGKILL, usually because memory ran out)"),
      (137, 1, "its process died 5 times (SIGKILL, usually because memory ran out)"),
-     (-11, 1, "its process died 5 times (SIGSEGV)"), (0, 1, "its process died 5 times (exit code 0)"),
+     (-11, 1, "its process died 5 times (SIGSEGV, a segmentation fault in compiled code)"),
+     (0, 1, "its process died 5 times (exit code 0)"),
      (AT_LIMIT[Limit.EXCHANGES], 1, "its process died 5 times (the broker's limit of exchanges is reached)"),
      (-9, 600, ""), (NO_BROKER, 1, "")],
 )  # fmt: skip

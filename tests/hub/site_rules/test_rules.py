@@ -299,7 +299,7 @@ def test_a_device_judges_its_runs_again_when_a_rule_changes(sites: Sites) -> Non
         "read-submission": {"piece": packed, "total": len(packed)},
     }
     settings = Mock(return_value=sites.settings("north", {"min_count": 5}))
-    device = Device(settings, Mock(**{"paused.return_value": "", "activities.return_value": {}}))
+    device = Device(settings, Mock(paused=str, activities=dict, sending=dict, crashes={}))
     device.call = lambda _, channel, __: answers[channel]
     device._check_in()
     assert device._verdicts == {"t": ""}
