@@ -72,7 +72,7 @@ def run_stop(arguments: argparse.Namespace) -> int:
 
 
 def run_fetch(arguments: argparse.Namespace) -> int:
-    """Download a run's settings, metrics, logs and model, write its report, and print the result."""
+    """Download a run's settings, metrics, logs, model and files, write its report, and print the result."""
     from roleml.hub.at_user.downloads import fetch
     from roleml.runs.run import BEST_SO_FAR, Run
 
@@ -87,8 +87,8 @@ def run_fetch(arguments: argparse.Namespace) -> int:
         say(f"run {view.number} has not finished: {view.state}, {position}")
         if has_model:
             say_result(stored)
-        for each in view.warnings:
-            say(f"warning: {each}")
+    for each in view.output_warnings if view.state == "finished" else view.warnings:
+        say(f"warning: {each}")
     print(folder)
     return 0
 
