@@ -18,6 +18,14 @@ PROGRAMS = ("chromium", "chromium-browser", "google-chrome")
 DESKTOP, PHONE = (1200, 900), (390, 844)
 #: A browser starts slowly on a busy machine.
 START_S = 60.0
+_HIDDEN_WITHOUT_SIGN = """[...document.querySelectorAll("html, main *")].filter((each) => {
+  const style = getComputedStyle(each);
+  const hint = getComputedStyle(each, "::before");
+  const cutsOff = each === document.documentElement || style.overflowX !== "visible";
+  const hasHint = style.overflowX === "auto" && hint.display !== "none" && hint.content.includes("scroll");
+  const hasSign = hasHint || style.textOverflow === "ellipsis" || each.matches("input, select");
+  return cutsOff && each.scrollWidth > each.clientWidth + 1 && !hasSign;
+}).map((each) => each.outerHTML.slice(0, 200))"""
 
 
 class Browser:
@@ -48,9 +56,7 @@ class Browser:
         attached = self._call("Target.attachToTarget", targetId=target, flatten=True)
         self._session = attached["sessionId"]
         self.resize(size)
-        if dark:
-            scheme = {"name": "prefers-color-scheme", "value": "dark"}
-            self._call("Emulation.setEmulatedMedia", features=[scheme])
+        self.set_colors(dark=dark)
 
     def __enter__(self) -> Browser:
         return self
@@ -69,6 +75,10 @@ class Browser:
             "Emulation.setDeviceMetricsOverride",
             width=width, height=height, deviceScaleFactor=1, mobile=width < 600,
         )  # fmt: skip
+
+    def set_colors(self, *, dark: bool) -> None:
+        scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
+        self._call("Emulation.setEmulatedMedia", features=[scheme])
 
     def open(self, url: str) -> None:
         """Open a page, and wait until it is complete."""
@@ -96,14 +106,49 @@ class Browser:
 
     def click(self, selector: str) -> None:
         """Click in the middle of the first element of a CSS selector, as a user would."""
-        x, y = self.run(
-            f"(() => {{ const it = document.querySelector({json.dumps(selector)});"
-            "it.scrollIntoView({block: 'center'}); const box = it.getBoundingClientRect();"
-            "return [box.x + box.width / 2, box.y + box.height / 2]; })()"
-        )
+        x, y = self._middle_of(selector)
         for kind in ("mouseMoved", "mousePressed", "mouseReleased"):
             button = "none" if kind == "mouseMoved" else "left"
             self._call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button=button, clickCount=1)
+
+    def tap(self, selector: str) -> None:
+        """Touch the middle of the first element of a CSS selector, without moving the finger."""
+        x, y = self._middle_of(selector)
+        self._call("Input.dispatchTouchEvent", type="touchStart", touchPoints=[{"x": x, "y": y}])
+        self._call("Input.dispatchTouchEvent", type="touchEnd", touchPoints=[])
+
+    def type_text(self, text: str) -> None:
+        """Insert a text into the field that has the focus."""
+        self._call("Input.insertText", text=text)
+
+    def text_of(self, selector: str) -> str:
+        """Return the visible text of the first element of a CSS selector, with single spaces."""
+        return " ".join(self.run(f"document.querySelector({json.dumps(selector)}).innerText").split())
+
+    def wait_for_text(self, text: str, *, is_shown: bool = True) -> None:
+        self.wait_for(f"document.body?.innerText.includes({json.dumps(text)}) === {json.dumps(is_shown)}")
+
+    def hidden_without_sign(self) -> list[str]:
+        """Open all folded parts, and return the beginning of each element that cuts its content off silently.
+
+        A sign is an ellipsis, or a displayed hint in an element that can be scrolled.
+        """
+        self.run("document.querySelectorAll('details').forEach((each) => (each.open = true))")
+        self._call(
+            "Runtime.evaluate",
+            expression="new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))",
+            awaitPromise=True,
+        )
+        return list(self.run(_HIDDEN_WITHOUT_SIGN))
+
+    def _middle_of(self, selector: str) -> list[float]:
+        return list(
+            self.run(
+                f"(() => {{ const it = document.querySelector({json.dumps(selector)});"
+                "it.scrollIntoView({block: 'center'}); const box = it.getBoundingClientRect();"
+                "return [box.x + box.width / 2, box.y + box.height / 2]; })()"
+            )
+        )
 
     def picture(self, file: Path, *, whole: bool = False) -> None:
         """Save what the page shows, or the whole page, as a PNG."""

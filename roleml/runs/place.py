@@ -24,6 +24,8 @@ HELD_BACK = "held_back"
 FLEET_COUNTS = "fleet_counts"
 #: the key for the periods in which drawn sites of an open run were unavailable, as `[site, began, ended]`
 SITE_ABSENCES = "site_absences"
+#: the roles that a hub adds to the actors of a submitted run
+HUB_ROLES = frozenset({"hub-journal", "hub-clerk"})
 #: Only local runs have the first setting, and the second has an effect only at a hub.
 _PLACE_DEPENDENT_KEYS = (DATA_CHECKSUM, "fleet")
 

@@ -9,17 +9,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
+from roleml.runs.pages.charts import Axis
 from roleml.runs.reading.curves import Curve, Values
 from roleml.runs.reading.digest import Digester, Span
 from roleml.runs.reading.reader import Run
 from roleml.runs.reading.scores import Scores, is_detail
 from roleml.runs.report import charts, page
 from roleml.runs.report.result import Result, result_of
-from roleml.runs.report.summary import by_class, summary
+from roleml.runs.report.summary import Status, by_class, summary
 
 A, B, SERVER = (RoleInstanceID.of(name) for name in ("a/trainer", "b/trainer", "server/coordinator"))
 EMPTY = Run(Path("run"), [], {}, 0, 10, None)
@@ -40,7 +43,7 @@ def ticks(html: str, side: str) -> list[tuple[float, str]]:
 
 
 def test_a_curve_fills_its_chart_and_has_round_ticks() -> None:
-    html = charts.curve(Curve("r", "loss", {"a": [(2, 3.0), (3, 1.5), (4, 1.0)]}, last=1.0), chosen=6)
+    html = charts.curve(Curve("r", "loss", {"a": [(2, 3.0), (3, 1.5), (4, 1.0)]}, last=[1.0]), chosen=6)
     assert 'points="0.0,0.0 250.0,750.0 500.0,1000.0"' in html
     assert ticks(html, "left") == [(0, "2"), (25, "3"), (50, "4"), (75, "5"), (100, "6")]
     assert ticks(html, "top") == [(100, "1"), (75, "1.5"), (50, "2"), (25, "2.5"), (0, "3")]
@@ -50,8 +53,9 @@ def test_a_curve_fills_its_chart_and_has_round_ticks() -> None:
 
 def test_a_single_point_is_in_the_middle_and_the_legend_names_all_that_is_drawn() -> None:
     band = {"range": ([(1, 8.0)], [(1, 8.0)])}
-    html = charts.curve(Curve("r", "loss", {"a": [(1, 8.0)]}, last=8.0, bands=band, left_out=2))
-    assert ('data-range="0.5 1.5 4.0 12.0"' in html, ticks(html, "left")) == (True, [(50, "1")])
+    html = charts.curve(Curve("r", "loss", {"a": [(1, 8.0)]}, last=[8.0], bands=band, left_out=2))
+    assert 'points="500.0,500.0"' in html
+    assert ticks(html, "left") == [(0, "0"), (50, "1"), (100, "2")]
     assert words(html.partition('"legend">')[2]) == "a range 2 values not finite"
     assert charts.curve(Curve("r", "loss", {})) == ""
 
@@ -62,6 +66,32 @@ def test_a_single_point_is_in_the_middle_and_the_legend_names_all_that_is_drawn(
 )
 def test_a_number_has_four_digits_unless_it_is_large(value: float, text: str) -> None:
     assert charts.number(value) == text
+
+
+@given(
+    low=st.floats(-1e15, 1e15),
+    share=st.floats(-17, 3).map(lambda exponent: 10**exponent),
+    whole=st.booleans(),
+)
+@example(low=0.0, share=0.0, whole=False)
+@example(low=1.05, share=0.85, whole=True)
+@example(low=12345.1, share=1e-5, whole=False)
+def test_an_axis_has_different_labels_that_tell_the_values_of_its_ticks(low, share, whole) -> None:
+    axis = Axis([low, low + share * abs(low)], 4, whole=whole)
+    values = [float(axis.label(tick).replace(",", "")) for tick in axis.ticks]
+    assert 2 <= len(set(values)) == len(values) <= 7
+    assert values == pytest.approx(axis.ticks, rel=0, abs=(axis.high - axis.low) / 100)
+
+
+@pytest.mark.parametrize(("actors", "last"), [(1, "1"), (3, "1 to 3"), (9, "5")])
+def test_the_last_value_is_the_end_of_the_drawn_lines(actors: int, last: str) -> None:
+    values = Values()
+    for step in range(1000, -1, -1):
+        for actor in range(1, actors + 1):
+            values.add(f"c{actor}", 1000 - step, actor + step)
+    html = charts.curve(values.curve("r", "loss"))
+    assert f"<small>last</small> {last}</output>" in html
+    assert f' 1000:{last.split(maxsplit=1)[0]}"' in html
 
 
 def test_a_timeline_has_a_visible_bar_for_each_piece_of_the_busiest(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -76,7 +106,9 @@ def test_a_timeline_has_a_visible_bar_for_each_piece_of_the_busiest(monkeypatch:
     assert words(charts.timeline(spans)) == "b/trainer 2 s 4 s 6 s 8 s 10 s"
 
 
-def test_neighbouring_steps_of_a_long_curve_become_their_mean(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_neighbouring_steps_of_a_long_curve_become_the_last_one_with_a_band(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("roleml.runs.reading.curves.MOST_POINTS", 4)
     values = Values()
     for step in range(4, 8):
@@ -84,12 +116,10 @@ def test_neighbouring_steps_of_a_long_curve_become_their_mean(monkeypatch: pytes
     assert values.curve("r", "x").series == {"a": [(step, 10 * step) for step in range(4, 8)]}
     values.add("a", 8, 80.0)
     curve = values.curve("r", "x")
-    assert (curve.series, curve.last) == ({"a": [(4.5, 45), (6.5, 65), (8, 80)]}, 80)
-    assert curve.bands == {
-        "lowest to highest": ([(4.5, 40), (6.5, 60), (8, 80)], [(4.5, 50), (6.5, 70), (8, 80)])
-    }
-    values.drop_after("a", 6.5)
-    assert values.curve("r", "x").series == {"a": [(4.5, 45), (6.5, 65)]}
+    assert (curve.series, curve.last) == ({"a": [(5, 50), (7, 70), (8, 80)]}, [80])
+    assert curve.bands == {"lowest to highest": ([(5, 40), (7, 60), (8, 80)], [(5, 50), (7, 70), (8, 80)])}
+    values.drop_after("a", 7)
+    assert values.curve("r", "x").series == {"a": [(5, 50), (7, 70)]}
 
 
 def test_the_ninth_actor_turns_the_lines_into_their_mean() -> None:
@@ -98,7 +128,7 @@ def test_the_ninth_actor_turns_the_lines_into_their_mean() -> None:
         values.add(f"c{actor}", 1, actor)
     assert (len(values.curve("r", "x").series), values.curve("r", "x").last, values.repeated) == (
         8,
-        None,
+        list(range(8)),
         False,
     )
     values.add("c8", 1, 8)
@@ -171,7 +201,7 @@ def test_the_largest_links_and_the_actors_that_failed_or_sent_most_are_shown(
     )
     for most, hidden in ((3, []), (2, ["1"])):
         monkeypatch.setattr(page, "MOST_LINKS", most)
-        monkeypatch.setattr(page, "MOST_ACTORS", most)
+        monkeypatch.setattr("roleml.runs.report.actors.MOST_ACTORS", most)
         traffic, actors = (section(run, name) for name in ("traffic", "actors"))
         assert re.findall(r"(\d+) smaller ones", traffic) == hidden
         assert ("Shown: 2 of 3 actors" in actors, "Shown" in actors) == (bool(hidden),) * 2
@@ -196,7 +226,8 @@ def test_only_a_live_page_has_a_bar_and_a_result_has_the_worst_client() -> None:
     run = replace(EMPTY, entries=[Entry(1, A, 1, {"steps": 4, "loss": 1.0})])
     values = {"f1": 0.5, "f1.q1": 0.4, "f1.worst": 0.25, "f1.count": 3, "loss": "nan", "name": "text"}
     live, ended = (
-        summary(run, Result("Title", {"here": Scores.of(values)}), live=each) for each in (True, False)
+        summary(run, Result("Title", {"here": Scores.of(values)}), Status(each))
+        for each in ("running", "finished")
     )
     assert (re.findall("width:([^%]+)", live), "width" in ended) == (["25.0"], False)
     assert words(ended).endswith("step 1/4 duration 0:10 1 actor Title here 0.5 f1 worst of 3: 0.25 nan loss")
@@ -204,7 +235,7 @@ def test_only_a_live_page_has_a_bar_and_a_result_has_the_worst_client() -> None:
 
 def test_warnings_are_shown_once_and_folded_after_the_second() -> None:
     logs = [LogLine(0, "a", level, "", text) for level, text in [("ERROR", "b at 1")] * 2 + [("INFO", "d")]]
-    html = summary(replace(EMPTY, warnings=["a", "b", "c"], logs=logs), Result("", {}), live=False)
+    html = summary(replace(EMPTY, warnings=["a", "b", "c"], logs=logs), Result("", {}), Status("finished"))
     assert words(html).endswith("actors a c 1 more warning b at 1")
 
 

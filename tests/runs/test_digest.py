@@ -40,12 +40,12 @@ def test_values_without_steps_are_counted_for_each_actor() -> None:
         Entry(0, RoleInstanceID(actor, "role"), None, {"loss": loss}) for loss, actor in enumerate("aba", 5)
     ]
     (found,) = Digester().add(entries).curves
-    assert found == Curve("role", "loss", {"a": [(1, 5), (2, 7)], "b": [(1, 6)]})
+    assert found == Curve("role", "loss", {"a": [(1, 5), (2, 7)], "b": [(1, 6)]}, last=[7, 6])
 
 
 def test_values_of_one_step_are_a_mean_with_a_band() -> None:
     found = curve(("a", 2, 3), ("a", 2, 8), ("a", 2, 1))
-    assert (found.series, found.last) == ({"a": [(2, 4)]}, 1)
+    assert (found.series, found.last) == ({"a": [(2, 4)]}, [4])
     assert found.bands == {"lowest to highest": ([(2, 1)], [(2, 8)])}
     assert curve(("a", 2, 3), ("a", 2, 8), ("b", 2, 1)).bands == {}
 

@@ -121,7 +121,7 @@ def test_a_long_curve_has_few_points_and_keeps_its_spike() -> None:
     assert MOST_POINTS / 2 <= len(curve.series["a"]) <= MOST_POINTS
     ((_, high),) = curve.bands.values()
     assert max(high, key=lambda point: point[1]) == (pytest.approx(1234, abs=16), 99.0)
-    assert (curve.last, curve.left_out) == (0.5, 1)
+    assert (curve.last, curve.left_out) == ([0.5], 1)
 
 
 def test_an_entry_that_is_written_after_its_round_is_not_missing() -> None:

@@ -15,7 +15,7 @@ from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
 from roleml.runs.reading.reader import Link, Run
 from roleml.runs.reading.scores import Scores
-from roleml.runs.report.summary import by_class, summary
+from roleml.runs.report.summary import Status, by_class, summary
 from roleml.runs.run import Run as Description
 
 RUN = Run(Path("study"), [], {}, 1e9, 1e9 + 61, None)
@@ -30,7 +30,7 @@ def words(html: str) -> str:
 
 
 def top(run: Run = RUN, *, live: bool = False, **values: Any) -> str:
-    return re.sub(r" began \S+ \S+", "", words(summary(run, result(**values), live=live)))
+    return re.sub(r" began \S+ \S+", "", words(summary(run, result(**values), Status.of(run, live=live))))
 
 
 def test_the_facts_have_the_duration_and_all_bytes() -> None:
@@ -45,8 +45,8 @@ def test_the_facts_have_the_duration_and_all_bytes() -> None:
 def test_only_a_live_page_has_a_bar() -> None:
     entries = [Entry(1e9 + step, RoleInstanceID("a", "x"), step, {"steps": 8, "loss": 1}) for step in (1, 2)]
     run = replace(RUN, entries=entries)
-    assert 'style="width:25.0%"' in summary(run, result(), live=True)
-    assert "width:" not in summary(run, result(), live=False)
+    assert 'style="width:25.0%"' in summary(run, result(), Status("running"))
+    assert "width:" not in summary(run, result(), Status("finished"))
     assert top(run) == "study finished step 2/8 duration 1:01 1 actor"
 
 

@@ -14,6 +14,7 @@ from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.site_table import SiteTable
 from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.messages import HUB, OPEN, CheckIn, SiteFailure, SiteTraining
+from roleml.hub.common.status_text import preliminary_purpose
 from roleml.hub.common.untrusted_files import open_regular_file
 from roleml.library.recorder.entries import RECORD, Entry
 from roleml.runs.reading.contributions import updates_in
@@ -143,6 +144,25 @@ class SiteHistories:
                 failures[ticket.owner] = replace(failure, is_resolved=True)
             trained = {**history.trained, ticket.owner: SiteTraining(ticket.number, time)}
             self._table.put(name, replace(history, trained=trained, failures=failures))
+
+    def record_success(self, ticket: Ticket) -> None:
+        """Resolve the earlier failures of the sites that have worked for a finished run until its end.
+
+        A preliminary run proves nothing, since it may work at a site whose training fails.
+        """
+        if (
+            ticket.state != "finished"
+            or ticket.fleet.open
+            or preliminary_purpose(ticket.name, ticket.last.metrics)
+        ):
+            return
+        unproven = {*ticket.failures, *ticket.refusals, *ticket.ended_without, *ticket.last.without_update}
+        for name in set(ticket.hosts.values()) - unproven:
+            history = self.of(name)
+            failure = history.failures.get(ticket.owner)
+            if failure is not None and failure.run < ticket.number:
+                failures = {**history.failures, ticket.owner: replace(failure, is_resolved=True)}
+                self._table.put(name, replace(history, failures=failures))
 
 
 def _failure_in(told: CheckIn, ticket: Ticket, now: float) -> SiteFailure | None:

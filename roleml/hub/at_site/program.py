@@ -7,7 +7,7 @@ import math
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -276,7 +276,8 @@ def stand_by(
         finally:
             parts.close()
 
-    code = run_gracefully(lambda: _wait_for_broker(connect, settings().wait_for_broker_s), serve)
+    with nullcontext() if record is None else record.standing_by():
+        code = run_gracefully(lambda: _wait_for_broker(connect, settings().wait_for_broker_s), serve)
     if login_ended.is_set():
         _explain_ended_login(name, record)
         return NO_LOGIN

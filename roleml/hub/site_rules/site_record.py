@@ -13,8 +13,8 @@ import re
 import shutil
 import time
 from collections import Counter
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -29,7 +29,9 @@ from roleml.hub.site_rules.budget import LEDGER, Ledger
 from roleml.hub.site_rules.run_files import has_run_files, results_folder, submitted_folder
 from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.runs.folder import SITE_RECORD
+from roleml.shared.file_locks import lock_file
 from roleml.shared.files_in_use import delete_file
+from roleml.shared.forks import close_in_forks
 from roleml.shared.paths import exists
 from roleml.shared.shell import quote_path
 from roleml.shared.usage import CommandError
@@ -50,6 +52,9 @@ _STATES = {"asked": "waiting", "began": "running"}
 _TRANSFER_VALID_S = 90.0
 _LOCKOUT = "lockout.txt"
 _SANDBOX_FAULT = "sandbox-fault.txt"
+#: the file that the site's process keeps locked
+_PROCESS_LOCK = "process.lock"
+_UNCOUNTED = "the site has restarted, so the total may lack bytes"
 _MOST_TRANSFER_BYTES = 4096
 _RUN_ID = re.compile("[0-9]+[.](?P<count>[0-9]+)")
 
@@ -83,6 +88,8 @@ class SiteRun:
     trusted_by: str = ""
     #: the time at which the site has stored the run's final model
     delivered: str = ""
+    #: True if the site has restarted during the run. A killed site has not recorded its last bytes
+    may_lack_bytes: bool = False
 
     @property
     def needs_trust(self) -> bool:
@@ -103,6 +110,8 @@ class SiteRun:
         run = self
         if line.nbytes is not None:
             run = replace(run, nbytes=line.nbytes, epsilon=line.epsilon or run.epsilon)
+        if line.event == "sent" and line.reason:
+            run = replace(run, may_lack_bytes=True)
         is_late = line.event == "approved" and run.state != "waiting"
         if line.event == "sent" or run.state in _DENIALS or is_late:
             return run
@@ -173,6 +182,32 @@ class SiteRecord(Record):
                 "spent; restore it from a backup"
             )
         return warnings
+
+    @contextmanager
+    def standing_by(self) -> Iterator[None]:
+        """Tell the owner's commands that the site is up, until this context or its process ends.
+
+        The site also works if that fails, as on a full disk.
+        """
+        with ExitStack() as stack:
+            with suppress(OSError, CommandError):
+                was_down = self.is_down()
+                file = stack.enter_context((self.folder / _PROCESS_LOCK).open("a+b"))
+                close_in_forks(file)
+                lock_file(file.fileno(), shared=True)
+                for run in self.runs():
+                    if was_down and run.state == "running" and not run.may_lack_bytes:
+                        self._add_event("sent", run, reason=_UNCOUNTED)
+            yield
+
+    def is_down(self) -> bool:
+        """Return True if it is certain that the site's process is not running."""
+        try:
+            with (self.folder / _PROCESS_LOCK).open("r+b") as file:
+                lock_file(file.fileno(), wait=False)
+        except OSError:  # it is locked, or the site has never locked it
+            return False
+        return True
 
     def show_lockout(self, text: str) -> None:
         """Tell the owner's commands why the broker refuses the site's login. An empty text ends that."""

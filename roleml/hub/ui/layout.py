@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from html import escape
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 from roleml.runs.pages.charts import tiles
 from roleml.runs.pages.frame import html_document, live_part
@@ -26,7 +26,7 @@ PAGE_STYLE = """<style>
 .row a, .back, td a { color: var(--ink); font-weight: 600; text-decoration-color: var(--soft); }
 .mark { color: var(--soft); flex: none; font-size: .8rem; }
 .mark.running, .mark.busy { color: var(--accent); } .mark.paused, .mark.waiting { color: var(--warn); }
-.mark.failed, .mark.refused, .mark.offline { color: var(--bad); }
+.mark.failed, .mark.refused, .mark.interrupted, .mark.offline { color: var(--bad); }
 .row .button { background: var(--page); border: 1px solid var(--edge); border-radius: 8px; color: var(--ink);
   cursor: pointer; flex: none; font-size: .85rem; padding: .45rem .8rem; text-decoration: none; }
 .row .button.stop { color: var(--bad); }
@@ -36,12 +36,14 @@ PAGE_STYLE = """<style>
 .use dt { color: var(--soft); } .use dd { margin: 0; overflow-wrap: anywhere; }
 .banner pre { overflow-wrap: anywhere; white-space: pre-wrap; }
 .banner { margin: .8rem 0 1.5rem; }
-.cards { align-items: start; } .cards.wide { grid-template-columns: 1fr; }
+.cards { align-items: start; } .cards.one-column { grid-template-columns: 1fr; }
 .cards.small:has(.use) { grid-template-columns: repeat(auto-fill, minmax(min(100%, 17rem), 1fr)); }
 .row.actions { flex-wrap: wrap; } .row.actions > :first-child { margin-right: 0; }
 .filter { margin-bottom: .6rem; }
-.filter input, .filter select { background: var(--card); border: 1px solid var(--edge); border-radius: 8px;
-  color: var(--ink); font: inherit; font-size: .85rem; min-width: 0; padding: .4rem .6rem; }
+.reason { display: block; margin: 1rem 0; } .reason input { display: block; margin-top: .3rem; width: 100%; }
+.filter input, .filter select, .reason input { background: var(--card); border: 1px solid var(--edge);
+  border-radius: 8px; color: var(--ink); font: inherit; font-size: .85rem; min-width: 0;
+  padding: .4rem .6rem; }
 .filter input { flex: 1; }
 details.run { border-bottom: 1px solid var(--edge); margin: 0; overflow-wrap: anywhere; padding: .45rem 0; }
 details.run > summary { align-items: baseline; color: var(--ink); cursor: pointer; display: flex;
@@ -81,9 +83,11 @@ class RunFilter:
         options = '<option value="">all states</option>'
         for state, count in sorted(Counter(states).items()):
             selected = " selected" if state == self.state else ""
-            options += f'<option value="{escape(state)}"{selected}>{escape(state)} ({count})</option>'
+            name = escape(state)
+            options += f'<option id="only-{name}" value="{name}"{selected}>{name} ({count})</option>'
         return (
-            f'<form class="row filter" action="./#ended"><input name="search" value="{escape(self.search)}" '
+            '<form class="row filter" id="filter" action="./#ended">'
+            f'<input name="search" value="{escape(self.search)}" '
             'type="search" aria-label="Search" placeholder="Name, user, site, date or error">'
             f'<select name="state" aria-label="State">{options}</select>'
             '<button class="button">Filter</button></form>'
@@ -98,11 +102,10 @@ def document(title: str, body: str, *, live: bool, query: str = "") -> str:
     return html_document(title, PAGE_STYLE + live_part("top", body), live=LIVE + query if live else None)
 
 
-def page_header(name: str, figures: Mapping[str, object]) -> str:
+def page_header(name: str, figures: Mapping[str, object], *, is_down: bool = False) -> str:
     """Return the HTML of the title with a user's or site's name, and of large figures by their labels."""
-    return (
-        f'<div class="title"><h1>RoleML</h1><span class="state">{escape(name)}</span></div>{tiles(figures)}'
-    )
+    state = f'<span class="state {"down" if is_down else "connected"}">{escape(name)}</span>'
+    return f'<div class="title"><h1>RoleML</h1>{state}</div>{tiles(figures)}'
 
 
 def ended_runs_section(run_filter: RunFilter, all_states: list[str], rows: list[str]) -> str:
@@ -113,10 +116,10 @@ def ended_runs_section(run_filter: RunFilter, all_states: list[str], rows: list[
     return f'<h2 id="ended">Ended runs</h2>{run_filter.form(all_states)}{listing}'
 
 
-def folded_row(title: str, state: str, facts: str, content: str) -> str:
-    """Return the HTML of one line for an ended run, which opens to show the HTML `content`."""
+def folded_row(key: str, title: str, state: str, facts: str, content: str) -> str:
+    """Return the HTML of one line, which opens to show the HTML `content`. For `key`, see `folded`."""
     return (
-        f'<details class="run"><summary><b>{escape(title)}</b>{state_badge(state)}'
+        f'<details class="run" id="{quote(key)}"><summary><b>{escape(title)}</b>{state_badge(state)}'
         f'<span class="faint">{escape(facts)}</span></summary>{content}</details>'
     )
 

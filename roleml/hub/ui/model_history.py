@@ -8,7 +8,7 @@ from html import escape
 from roleml.hub.common.delivery import UNDELIVERABLE
 from roleml.hub.common.messages import OPEN, Overview, RunView
 from roleml.hub.common.status_text import local_time
-from roleml.runs.pages.charts import table
+from roleml.runs.pages.charts import folded, table
 from roleml.shared.units import counted
 
 #: the number of a name's latest runs that are not folded away
@@ -27,12 +27,12 @@ def models_section(overview: Overview) -> str:
     parts = ["<h2>Models</h2>"]
     for (owner, name), runs in sorted(by_model.items()):
         older = [run for run in runs[RECENT_RUNS:] if run.number not in overview.models_in_use]
-        folded = {run.number for run in older}
-        shown = [run for run in runs if run.number not in folded]
+        older_numbers = {run.number for run in older}
+        shown = [run for run in runs if run.number not in older_numbers]
         parts += [f"<h3>{escape(owner)}/{escape(name)}</h3>", _runs_table(shown, overview, users)]
         if older:
-            summary = f"<summary>{counted(len(older), 'earlier run')}</summary>"
-            parts.append(f"<details>{summary}{_runs_table(older, overview, users)}</details>")
+            title = counted(len(older), "earlier run")
+            parts.append(folded(f"earlier-{owner}/{name}", title, _runs_table(older, overview, users)))
     return "".join(parts)
 
 

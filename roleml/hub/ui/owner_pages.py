@@ -29,9 +29,15 @@ from roleml.hub.ui.layout import (
     page_header,
     state_badge,
 )
-from roleml.hub.ui.record_tables import is_model_in_use, run_details, run_figures
+from roleml.hub.ui.record_tables import (
+    is_model_in_use,
+    run_details,
+    run_figures,
+    sent_size,
+    with_interruptions,
+)
 from roleml.shared.paths import is_file
-from roleml.shared.printable import printable
+from roleml.shared.printable import LONGEST_TITLE, printable, shortened
 from roleml.shared.units import size
 
 #: the most ended runs on a page
@@ -41,7 +47,8 @@ _BACK = '<a class="back" href="../../">Back</a>'
 
 def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
     """Return the HTML of all that waits for the owner, the open runs, and the ended runs that match."""
-    runs = record.runs()
+    is_down = record.is_down()
+    runs = with_interruptions(record.runs(), is_down=is_down)
     waiting = [run for run in runs if run.state == "waiting"]
     others = [run for run in runs if run.is_open and run.state != "waiting"]
     ended = [run for run in reversed(runs) if not run.is_open]
@@ -50,16 +57,21 @@ def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
         "waiting for you": len(waiting) + (change is not None and not change.only_removes),
         "running": sum(run.state == "running" for run in runs),
         "ended": len(ended),
-        "sent in total": size(sum(run.nbytes for run in runs)),
+        "sent in total": sent_size(runs),
     }
-    page = page_header(record.folder.absolute().name, figures)
+    page = page_header(record.folder.absolute().name, figures, is_down=is_down)
+    if is_down:
+        page += (
+            '<div class="alarm"><h2>This site is down</h2>It takes part in no run until you start '
+            "<code>roleml join</code> again. The hub may have ended the runs listed as current.</div>"
+        )
     page += "".join(note(fault, "bad") for fault in record.faults())
     if change is not None:
         page += _key_change_card(change)
     for title, group in (("Waiting for your approval", waiting), ("Current runs", others)):
         if group:
             cards = "".join(_run_card(record, run) for run in group)
-            page += f'<h2>{title}</h2><div class="cards wide">{cards}</div>'
+            page += f'<h2>{title}</h2><div class="cards one-column">{cards}</div>'
     matching = [run for run in ended if run_filter.matches(run.state, _searchable_texts(run))]
     rows = [_ended_row(record, run) for run in matching[:MOST_ROWS]]
     page += ended_runs_section(run_filter, [run.state for run in ended], rows)
@@ -84,10 +96,16 @@ def confirmation_page(record: SiteRecord, run: SiteRun, action: str) -> str:
     }[action]
     if run.use is not None and run.use.only_delivers:
         effect = "may then store its model here" if action == "approve" else "then stores no model here"
+    reason = ""
+    if action == "stop":
+        reason = (
+            '<label class="reason">A message for the submitter (optional)'
+            '<input name="reason" maxlength="1000"></label>'
+        )
     return (
         f"<h1>{verb} run {run.id}?</h1><p>{escape(run.owner)}'s run {escape(run.name)} {effect}.</p>"
-        f'{labelled_list(run_details(record, run))}<form class="row" method="post">{_BACK}'
-        f'<button class="button {action}">{verb} the run</button></form>'
+        f'{labelled_list(run_details(record, run))}<form method="post">{reason}<div class="row">{_BACK}'
+        f'<button class="button {action}">{verb} the run</button></div></form>'
     )
 
 
@@ -171,9 +189,15 @@ def _run_card(record: SiteRecord, run: SiteRun) -> str:
 
 
 def _ended_row(record: SiteRecord, run: SiteRun) -> str:
-    content = labelled_list(run_details(record, run)) + _action_buttons(run)
-    summary = join_facts("model in use" if is_model_in_use(record, run) else "", _summary_line(run))
-    return folded_row(f"{run.id} {run.name}", run.state, summary, content)
+    details = run_details(record, run)
+    error = dict(details).get("first error") or (display_reason(run.reason) if run.state == "failed" else "")
+    summary = join_facts(
+        error and f"failed here: {shortened(error, LONGEST_TITLE)}",
+        "model in use" if is_model_in_use(record, run) else "",
+        _summary_line(run),
+    )
+    content = labelled_list(details) + _action_buttons(run)
+    return folded_row(f"run-{run.id}", f"{run.id} {run.name}", run.state, printable(summary), content)
 
 
 def _action_buttons(run: SiteRun) -> str:

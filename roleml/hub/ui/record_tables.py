@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from roleml.hub.at_site.delivered_models import delivered_folder, key_in_use_in
@@ -70,6 +71,21 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
         is_in_use = is_model_in_use(record, run)
         lines.append(("stored in", f"{model.parent} (in use)" if is_in_use else f"{model} (not in use)"))
     return [(label, text) for label, text in lines if text]
+
+
+def with_interruptions(runs: Sequence[SiteRun], *, is_down: bool) -> list[SiteRun]:
+    """Return the runs as the owner sees them. The record of a site that is down still says "running"."""
+    return [
+        replace(run, state="interrupted", may_lack_bytes=True) if is_down and run.state == "running" else run
+        for run in runs
+    ]
+
+
+def sent_size(runs: Sequence[SiteRun]) -> str:
+    """Return the bytes that a site has sent for these runs. A running run records them only now and then."""
+    is_lower_bound = any(run.may_lack_bytes or run.state == "running" for run in runs)
+    total = size(sum(run.nbytes for run in runs))
+    return f"at least {total}" if is_lower_bound else total
 
 
 def is_model_in_use(record: SiteRecord, run: SiteRun) -> bool:
@@ -159,6 +175,7 @@ def site_table(record: SiteRecord, runs: Sequence[SiteRun], *, in_full: bool = F
     """
     if not runs:
         return [f"no run has been offered to the site in {record.folder} yet"]
+    runs = with_interruptions(runs, is_down=record.is_down())
     rows = [[run.id, run.owner, run.name, run.state, *run_figures(run)] for run in runs]
     header = ["ID", "SUBMITTER", "NAME", "STATE", "DATE", "ENDED", "UPLOADED", "EPSILON SPENT"]
     head, *rest = align_columns([header, *rows])
@@ -194,7 +211,7 @@ def line_table(lines: Sequence[Line]) -> list[str]:
 
 def run_figures(run: SiteRun) -> list[str]:
     """Return the start, the end, the bytes and the spent epsilon. Each may be empty."""
-    sent = size(run.nbytes) if run.began else ""
+    sent = sent_size([run]) if run.began else ""
     spent = "" if run.epsilon is None else f"{run.epsilon:.3g}"
     return [
         _format_time(run.began or run.asked),

@@ -24,7 +24,7 @@ from roleml.hub.at_user.downloads import REPORTED, RunCopy, fetch
 from roleml.hub.common.messages import OPEN
 from roleml.hub.site_rules.keyring import consent_to_keys
 from roleml.hub.site_rules.site_record import SiteRecord
-from roleml.hub.ui.hub_pages import overview_page, run_banner, stop_confirmation
+from roleml.hub.ui.hub_pages import is_stalled, overview_page, run_banner, stop_confirmation
 from roleml.hub.ui.layout import LIVE, RunFilter, document
 from roleml.hub.ui.owner_pages import code_page, confirmation_page, site_page, trial_page
 from roleml.messaging.exceptions import MsgConnectionError
@@ -32,12 +32,14 @@ from roleml.runs.lock import locked
 from roleml.runs.pages.frame import POLICY
 from roleml.runs.reading.reader import Reader
 from roleml.runs.report.page import html
+from roleml.runs.report.summary import Status
 from roleml.shared.usage import CommandError
 
 _PATH = re.compile(
-    rf"/(?P<secret>[\w-]+)/(runs/(?P<id>\d{{1,9}}(\.\d+)?)/)?"
+    rf"(runs/(?P<id>\d{{1,9}}(\.\d+)?)/)?"
     rf"(?P<page>|{LIVE}|stop|approve|try|code|trust|keys|run\.zip)(\?(?P<query>.*))?"
 )
+_MOST_FORM_BYTES = 1 << 16
 _HEADERS = {
     "Content-Type": "text/html; charset=utf-8",
     "Content-Security-Policy": POLICY.replace("form-action 'none'", "form-action 'self'")
@@ -98,7 +100,7 @@ class OwnerPageServer(_Server):
             elif page == "trust":
                 self._record.trust(request.query.get("digest", ""), id)
             elif run.is_open:
-                self._record.stop(run.number)
+                self._record.stop(run.number, request.read_form().get("reason", "").strip())
             request.redirect("../../")
             return
         if page in ("code", "trust"):
@@ -152,14 +154,16 @@ class HubPageServer(_Server):
         view = self.client.view(number)
         folder = Path(self._folder.name, f"run {number}")
         is_open = view.state in OPEN
-        live = is_open or bool(view.waiting)
+        live = is_open or bool(view.waiting)  # the machines of an ended run may still be stopping
         with self._lock, locked(folder) if is_open else nullcontext():  # the lock marks the copy as running
             if number not in self._copies:
                 self._copies[number] = RunCopy(self.client, number, folder, REPORTED), Reader(folder)
             copy, reader = self._copies[number]
             if not copy.update(view):
                 return document(folder.name, run_banner(view), live=live)
-            return html(reader.read(), live=LIVE if live else None, top=run_banner(view))
+            run = reader.read()
+        status = Status(view.state, is_stalled(view))
+        return html(run, live=LIVE if live else None, top=run_banner(view, run.logs), status=status)
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -170,8 +174,14 @@ class _Handler(BaseHTTPRequestHandler):
     timeout = 60  # a silent connection would keep its thread
 
     def do_GET(self) -> None:  # the name in the standard library
-        found = _PATH.fullmatch(self.path)
-        if found is None or not secrets.compare_digest(found["secret"].encode(), self.server.secret.encode()):
+        secret, slash, path = self.path.removeprefix("/").partition("/")
+        if not secrets.compare_digest(secret.encode(), self.server.secret.encode()):
+            # a link would give the secret away
+            advice = "This page was not found. Open the address that 'roleml ui' printed at its last start."
+            self.send_page(document("RoleML", f"<p>{advice}</p>", live=False), 404)
+            return
+        found = _PATH.fullmatch(path)
+        if found is None or not slash:
             self._send_notice(404, "not found")
             return
         self.query = dict(parse_qsl(found["query"] or ""))
@@ -195,12 +205,20 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         self.do_GET()
 
+    def read_form(self) -> dict[str, str]:
+        """Return the fields of a posted form. Raises ValueError if it is too large."""
+        nbytes = int(self.headers.get("Content-Length", 0))
+        if not 0 <= nbytes <= _MOST_FORM_BYTES:
+            raise ValueError("the form is too large; write a shorter text")
+        return dict(parse_qsl(self.rfile.read(nbytes).decode(errors="replace")))
+
     def redirect(self, address: str) -> None:
         """Send the browser to a relative address, after a form."""
         self.send(303, io.BytesIO(), {"Location": address})
 
     def _send_notice(self, status: int, text: str, *, live: bool = False) -> None:
-        self.send_page(document("RoleML", f'<p class="state">{escape(text)}</p>', live=live), status)
+        back = f'<a class="back" href="/{self.server.secret}/">All runs</a>'
+        self.send_page(document("RoleML", f'{back}<p class="alarm">{escape(text)}</p>', live=live), status)
 
     def send_page(self, text: str, status: int = 200) -> None:
         self.send(status, io.BytesIO(text.encode("utf-8", "backslashreplace")), {})

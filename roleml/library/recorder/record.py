@@ -31,6 +31,8 @@ logger = logging.getLogger("roleml.recorder")
 
 ACTORS = "actors.json"
 """The file with the last report of each actor, and the start and end time of the recording."""
+#: The key in that file for the actors that gave no report at the run's end. It is written at that end.
+OUTDATED = "outdated"
 #: The file with a line for each part that is missing in the record. A whole record has no such file.
 GAPS = "gaps.txt"
 NOT_WHOLE = "the record is not whole: "
@@ -170,11 +172,11 @@ class Record:
             if not self._told_full_disk(error):
                 warn_once(logger, f"the logs of the actors are not recorded: {explain(error)}")
 
-    def add_reports(self, reports: Mapping[str, Any]) -> None:
-        """Replace the reports of these actors."""
+    def add_reports(self, reports: Mapping[str, Any], *, after_failure: bool = False) -> None:
+        """Replace the reports of these actors. Those `after_failure` are the last ones of the run."""
         self.reports = {**self.reports, **reports}
         try:
-            self._write()
+            self._write(last_reports=reports if after_failure else None)
         except OSError as error:  # `finish` raises it, if it lasts
             if not self._told_full_disk(error):
                 warn_once(logger, f"the reports of the actors are not recorded: {explain(error)}")
@@ -224,7 +226,7 @@ class Record:
         """Mark the record as finished, with the last reports. Raises OSError if it cannot be written."""
         self.stop_watching()
         self.reports = {**self.reports, **reports}
-        self._write(ended=time.time())
+        self._write(last_reports=reports, ended=time.time())
         self.show(finished=True)
 
     def show(self, *, finished: bool = False) -> None:
@@ -251,10 +253,12 @@ class Record:
                 self.show()
                 costs_s = (costs_s[1], time.thread_time() - began_s)
 
-    def _write(self, **more: float) -> None:
+    def _write(self, *, last_reports: Mapping[str, Any] | None = None, **more: object) -> None:
         """Write the reports. The file is replaced at once, because others may read it during the run."""
         if self.folder is None:
             return
+        if last_reports is not None:
+            more[OUTDATED] = sorted(self.reports.keys() - last_reports.keys())
         text = json.dumps({"began": self._began, **more, "actors": self.reports})
         with self._lock:
             self.folder.mkdir(parents=True, exist_ok=True)

@@ -9,7 +9,6 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from html import escape
-from itertools import count, takewhile
 from typing import NamedTuple
 
 from roleml.shared.printable import printable, shortened
@@ -19,6 +18,10 @@ from roleml.shared.units import counted
 SIZE = 1000
 #: The number of colours in page.css.
 COLORS = 8
+#: The significant digits of a number, unless its neighbours on an axis need more.
+DIGITS = 4
+#: Values that differ by less than this share are drawn as equal, since only rounding errors separate them.
+_EQUAL_SHARE = 1e-12
 
 
 #: Pairs of step and value.
@@ -34,42 +37,60 @@ class Curve:
     series: Mapping[str, Points]
     #: the value, if it never changes
     constant: float | None = None
-    #: the last value, if there is only one actor
-    last: float | None = None
+    #: the value at the end of each actor's line, or of the line of their mean
+    last: Sequence[float] = ()
     #: the lower and upper edge of bands, by their meaning
     bands: Mapping[str, tuple[Points, Points]] = field(default_factory=dict)
     #: the number of values that are not drawn, such as NaN
     left_out: int = 0
     #: True if these values are scores that a hub has hidden
     hides: bool = False
+    #: True if its one line is the mean of many actors
+    is_mean: bool = False
 
 
 class Axis:
-    """A range of values with round numbers as ticks."""
+    """A range of values with at least two round numbers as ticks, whose labels all differ."""
 
     def __init__(self, values: Iterable[float], tick_count: int, *, whole: bool = False) -> None:
-        """Span the range of `values` with about `tick_count` ticks. With `whole`, the ticks are integers."""
+        """Span the range of `values` with about `tick_count` ticks. With `whole`, prefer integers."""
         known = list(values)
         self.low = min(known, default=0.0)
         self.high = max(known, default=1.0)
-        if self.low == self.high:
-            margin = 0.5 * max(1.0, abs(self.low))
+        if math.isclose(self.low, self.high, rel_tol=_EQUAL_SHARE, abs_tol=1e-300):
+            margin = max(1.0 if whole else 0.5, abs(self.low) / 2)
             self.low = self.low - margin
             self.high = self.high + margin
         step = _round_step((self.high - self.low) / tick_count)
         if whole:
             step = max(1.0, step)
-        first = math.ceil(self.low / step)
-        self.ticks = list(takewhile(lambda tick: tick <= self.high, (i * step for i in count(first))))
+        while len(self._multiples_of(step)) < 2:
+            step = _round_step(0.4 * step)
+        self.ticks = self._multiples_of(step)
+        largest = max(abs(self.low), abs(self.high))
+        #: the significant digits that reach down to the distance between two ticks
+        self.digits = max(DIGITS, _exponent(largest) - _exponent(step) + 1)
+
+    def _multiples_of(self, step: float) -> list[float]:
+        return [i * step for i in range(math.ceil(self.low / step), math.floor(self.high / step) + 1)]
+
+    def label(self, value: float) -> str:
+        """Format a value precisely enough to tell it from the ticks."""
+        return number(value, self.digits if self.digits == DIGITS else self.digits + 1)
 
     def position(self, value: float) -> float:
         """Return where a value lies on the axis, from 0 at its low end to 1 at its high end."""
         return (value - self.low) / (self.high - self.low)
 
 
+def _exponent(value: float) -> int:
+    """Return the power of ten of a positive number's first digit."""
+    return math.floor(math.log10(value))
+
+
 def _round_step(minimum: float) -> float:
     """Round a distance between ticks up to 1, 2 or 5 times a power of ten."""
-    power = 10.0 ** math.floor(math.log10(minimum))
+    power = 10.0 ** _exponent(minimum)
     return next(factor * power for factor in (1, 2, 5, 10) if factor * power >= minimum * 0.999)
 
 
@@ -86,7 +107,7 @@ def curve(data: Curve, chosen: float | None = None) -> str:
     steps = [step for step, _ in all_points]
     if chosen is not None:
         steps.append(chosen)
-    x = Axis(steps, 6, whole=True)
+    x = Axis(steps, 6 if max(steps) < 10_000 else 3, whole=True)  # long labels need room
     y = Axis((value for _, value in all_points), 4)
     parts = [f'<path class="grid" d="M0 {_svg_y(y, tick)}h{SIZE}"/>' for tick in y.ticks]
     parts += [f'<polygon class="band" points="{_svg_points(outline, x, y)}"/>' for outline in outlines]
@@ -95,20 +116,24 @@ def curve(data: Curve, chosen: float | None = None) -> str:
     for name, points in series.items():
         color = css_classes[name]
         coordinates = _svg_points(points, x, y)
-        parts.append(f'<polyline class="line {color}" points="{coordinates}" data-name="{text(name)}"/>')
+        parts.append(
+            f'<polyline class="line {color}" points="{coordinates}" data-name="{text(name)}" '
+            f'data-values="{_tooltip_values(points, y)}"/>'
+        )
         last_step, last_value = points[-1]
         style = f"left:{x.position(last_step):.2%};top:{1 - y.position(last_value):.2%}"
         ends.append(f'<i class="end {color}" style="{style}"></i>')
-    if data.last is not None and not data.bands:
+    if len(series) == 1 and data.last and not data.bands and not data.is_mean:
         css_classes = {}  # a single line needs no legend
     css_classes |= dict.fromkeys(data.bands, "band")
     if chosen is not None:
         parts.append(f'<path class="chosen" d="M{SIZE * x.position(chosen):.1f} 0v{SIZE}"/>')
         css_classes["best model"] = "chosen"
-    if data.last is None:
-        last = ""
-    else:
-        last = f"<output><small>last</small> {number(data.last)}</output>"
+    last = ""
+    if data.last:
+        extremes = dict.fromkeys(map(y.label, (min(data.last), max(data.last))))
+        last = f"<output><small>last</small> {' to '.join(extremes)}</output>"
+    widest_label = max(len(y.label(tick)) for tick in y.ticks)
     legend = "".join(
         f'<li><i class="{css_class}"></i>{text(name)}</li>' for name, css_class in css_classes.items()
     )
@@ -117,10 +142,15 @@ def curve(data: Curve, chosen: float | None = None) -> str:
         legend += f'<li class="bad">{counted(data.left_out, "value")} {reason}</li>'
     return (
         f'<figure class="chart"><figcaption><span>{text(data.role)} <b>{text(data.name)}</b></span>{last}'
-        f'</figcaption><div class="plot" data-range="{x.low} {x.high} {y.low} {y.high}">'
+        f'</figcaption><div class="plot" style="--label:{widest_label}ch">'
         f"{stretching_svg(parts)}{''.join(ends)}{tick_labels(y, 'top')}{tick_labels(x, 'left')}</div>"
         f'<ul class="legend">{legend}</ul></figure>'
     )
+
+
+def _tooltip_values(points: Points, y: Axis) -> str:
+    """Return the step and the value of each point for the page's script. The coordinates are too coarse."""
+    return " ".join(f"{step:.12g}:{value:.{y.digits + 2}g}" for step, value in points)
 
 
 class Bar(NamedTuple):
@@ -149,11 +179,17 @@ def tiles(figures: Mapping[str, object]) -> str:
     return f'<ul class="facts">{items}</ul>'
 
 
-def number(value: float) -> str:
-    """Format a number with four significant digits, or in full from 10,000 to a billion."""
+def folded(key: str, title: str, content: str) -> str:
+    """Fold the HTML `content` away under a title. By its `key`, a live page keeps it open in an update."""
+    return f'<details id="{escape(key)}"><summary>{escape(title)}</summary>{content}</details>'
+
+
+def number(value: float, digits: int = DIGITS) -> str:
+    """Format a number with so many significant digits. From 10,000 to a billion, its whole part is exact."""
     if 1e4 <= abs(value) < 1e9:
-        return f"{value:,.0f}"
-    return f"{value:.4g}"
+        digits = max(digits, _exponent(abs(value) + 0.5) + 1)
+        return f"{value:,.{digits}g}"
+    return f"{value:.{digits}g}"
 
 
 def text(value: object) -> str:
@@ -215,6 +251,6 @@ def tick_labels(axis: Axis, side: str, unit: str = "") -> str:
     """
     places = [1 - axis.position(tick) if side == "top" else axis.position(tick) for tick in axis.ticks]
     return "".join(
-        f'<span class="{side}" style="{side}:{100 * place:.2f}%">{number(tick)}{unit}</span>'
+        f'<span class="{side}" style="{side}:{100 * place:.2f}%">{axis.label(tick)}{unit}</span>'
         for place, tick in zip(places, axis.ticks, strict=True)
     )

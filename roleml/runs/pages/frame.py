@@ -23,8 +23,8 @@ def html_document(title: str, body: str, *, live: str | None = None, has_script:
     """Return a whole page with the HTML `body`, and with `title` as the plain text of its tab.
 
     Args:
-        live: makes the page fetch its own address with this suffix again and again, and replace each
-            `live_part` that has changed.
+        live: makes the page fetch its own address with this suffix again and again, and show what has
+            changed.
         has_script: False for a page without curves that is never live.
     """
     attributes = "" if live is None else f' data-live="{escape(live)}"'
@@ -38,5 +38,5 @@ def html_document(title: str, body: str, *, live: str | None = None, has_script:
 
 
 def live_part(name: str, body: str) -> str:
-    """Wrap HTML in a section with the id `name`, which a live page replaces when it has changed."""
+    """Wrap HTML in a section with the id `name`, by which a live page recognises it in an update."""
     return f'<section class="part" id="{name}">{body}</section>\n'

@@ -1,90 +1,100 @@
 "use strict";
 
-// During the run, the page fetches itself, and replaces the parts that have changed.
+// The values of a chart below the pointer, or at a tap.
 
-const served = new Map(parts(document).map((part) => [part.id, part.innerHTML]));
+let pointed = null;
 
-function parts(root) {
-  return [...root.querySelectorAll(".part")];
+function nearest(line, x) {
+  const distances = [...line.points].map((point) => Math.abs(point.x - x));
+  const index = distances.indexOf(Math.min(...distances));
+  const [step, value] = line.dataset.values.split(" ")[index].split(":");
+  return { name: line.dataset.name, x: line.points[index].x, distance: distances[index], step, value };
 }
 
-function replace(part, html) {
-  const opened = [...part.querySelectorAll("details")].map((each) => each.open);
-  part.innerHTML = html;
-  part.querySelectorAll("details").forEach((each, i) => (each.open = opened[i] ?? each.open));
+function showValues() {
+  document.querySelector(".cursor")?.remove();
+  if (!pointed?.plot.isConnected) return;
+  const { plot, clientX } = pointed;
+  const box = plot.getBoundingClientRect();
+  const pointerX = (1000 * (clientX - box.left)) / box.width;
+  const found = [...plot.querySelectorAll("[data-name]")].map((line) => nearest(line, pointerX));
+  const { x, step } = found.reduce((best, point) => (point.distance < best.distance ? point : best));
+  const values = found.map((point) => {
+    const name = found.length > 1 ? `${point.name} ` : "";
+    return name + point.value + (point.step === step ? "" : ` (step ${point.step})`);
+  });
+  const cursor = plot.appendChild(document.createElement("div"));
+  cursor.className = "cursor";
+  cursor.style.left = `${x / 10}%`;
+  const tip = cursor.appendChild(document.createElement("div"));
+  tip.className = x > 500 ? "tip before" : "tip";
+  tip.textContent = [`step ${step}`, ...values].join("\n");
 }
 
-function isSelected(part) {
-  if (part.contains(document.activeElement?.form ?? null)) return true; // somebody is typing a filter
-  const selection = getSelection();
-  return !selection.isCollapsed && selection.containsNode(part, true);
+for (const type of ["pointerdown", "pointermove"]) {
+  document.addEventListener(type, (event) => {
+    const plot = event.target.closest?.(".plot");
+    pointed = plot && { plot, clientX: event.clientX };
+    showValues();
+  });
 }
 
-function take(next) {
-  for (const part of parts(next)) {
-    const here = document.getElementById(part.id);
-    if (here === null) {
-      document.querySelector("main").append(document.importNode(part, true));
-    } else if (served.get(part.id) !== part.innerHTML && !isSelected(here)) {
-      replace(here, part.innerHTML);
-    } else {
-      continue;
-    }
-    served.set(part.id, part.innerHTML);
+// A live page fetches itself, and changes only the nodes that differ. So the reader keeps the focus, typed
+// and selected text, scroll positions and opened rows. An element with such a state needs an id.
+
+function patch(here, next) {
+  if (here.isEqualNode(next)) return;
+  if (here.nodeType !== Node.ELEMENT_NODE) {
+    here.nodeValue = next.nodeValue;
+    return;
   }
+  for (const name of here.getAttributeNames()) {
+    if (name !== "open" && !next.hasAttribute(name)) here.removeAttribute(name);
+  }
+  for (const { name, value } of next.attributes) {
+    if (here.getAttribute(name) !== value) here.setAttribute(name, value);
+  }
+  patchChildren(here, next);
 }
+
+function patchChildren(here, next) {
+  const unused = [...here.childNodes];
+  for (const child of next.childNodes) {
+    const fits = (old) => old.nodeName === child.nodeName && old.id === child.id;
+    const index = (child.id ? unused : unused.slice(0, 1)).findIndex(fits);
+    if (index < 0) {
+      here.insertBefore(document.importNode(child, true), unused[0] ?? null);
+    } else {
+      for (const old of unused.splice(0, index)) old.remove();
+      patch(unused.shift(), child);
+    }
+  }
+  for (const old of unused) old.remove();
+}
+
+let updated = new Date();
 
 async function refresh() {
   const began = performance.now();
+  const body = document.body;
   try {
-    const response = await fetch(location.pathname + document.body.dataset.live);
+    const address = location.pathname + body.dataset.live;
+    const response = await fetch(address, { signal: AbortSignal.timeout(30_000) });
     if (!response.ok) throw new Error(`status ${response.status}`);
     const next = new DOMParser().parseFromString(await response.text(), "text/html");
-    take(next);
+    patch(document.querySelector("main"), next.querySelector("main"));
+    showValues();
+    updated = new Date();
+    delete body.dataset.outdated;
     if (next.body.dataset.live === undefined) {
-      delete document.body.dataset.live;
+      delete body.dataset.live;
       return;
     }
-  } catch (error) {
-    delete document.body.dataset.live;
-    document.querySelector(".state").textContent = "no longer connected to the run";
-    return;
+  } catch {
+    body.dataset.outdated = `No longer connected. This page shows the state of ${updated.toLocaleString()}.`;
   }
   // a long run takes longer to draw, and must not be slowed down by that
   setTimeout(refresh, Math.min(4000, Math.max(1000, 10 * (performance.now() - began))));
 }
 
 if (document.body.dataset.live !== undefined) setTimeout(refresh, 1000);
-
-// The values of a chart below the pointer.
-
-function nearest(line, x) {
-  const points = [...line.points];
-  return points.reduce((best, point) => (Math.abs(point.x - x) < Math.abs(best.x - x) ? point : best));
-}
-
-function show(plot, event) {
-  const box = plot.getBoundingClientRect();
-  const [left, right, low, high] = plot.dataset.range.split(" ").map(Number);
-  const found = [...plot.querySelectorAll("[data-name]")].map((line) => [
-    line.dataset.name,
-    nearest(line, (1000 * (event.clientX - box.left)) / box.width),
-  ]);
-  const [, { x }] = found[0];
-  const values = found.map(([name, { y }]) => {
-    const value = Number((low + (high - low) * (1 - y / 1000)).toPrecision(4));
-    return found.length > 1 ? `${name} ${value}` : value;
-  });
-  const cursor = plot.querySelector(".cursor") ?? plot.appendChild(document.createElement("div"));
-  cursor.className = "cursor";
-  cursor.style.left = `${x / 10}%`;
-  const tip = cursor.firstChild ?? cursor.appendChild(document.createElement("div"));
-  tip.className = x > 500 ? "tip before" : "tip";
-  tip.textContent = [`step ${Math.round(left + ((right - left) * x) / 1000)}`, ...values].join("\n");
-}
-
-document.addEventListener("pointermove", (event) => {
-  const plot = event.target.closest?.(".plot");
-  document.querySelectorAll(".cursor").forEach((each) => plot?.contains(each) || each.remove());
-  if (plot) show(plot, event);
-});

@@ -32,17 +32,20 @@ Means = Mapping[float, float]
 
 @dataclass(slots=True)
 class _Bin:
-    """Neighbouring points of a curve: their number, the sums of their steps and values, and their range."""
+    """Neighbouring points: the last step, the count and sum of its values, and the range of all values."""
 
+    step: float
     number: int
-    steps: float
     total: float
     low: float
     high: float
 
 
 class _Line:
-    """Values by step. If there are too many steps, neighbours share a bin."""
+    """Values by step. If there are too many steps, neighbours share a bin, and its last step is drawn.
+
+    So each point has a value that was logged, or the mean of those that were logged for one step.
+    """
 
     def __init__(self) -> None:
         """Start an empty line, in which each step has its own bin."""
@@ -51,12 +54,15 @@ class _Line:
 
     def add(self, new: _Bin) -> None:
         """Merge points into the bin of their step. If that makes too many bins, double the bins' width."""
-        step = new.steps / new.number
-        old = self.bins.setdefault(step // self._width if self._width else step, new)
+        old = self.bins.setdefault(new.step // self._width if self._width else new.step, new)
         if old is not new:
-            old.number += new.number
-            old.steps += new.steps
-            old.total += new.total
+            if new.step > old.step:
+                old.step = new.step
+                old.number = new.number
+                old.total = new.total
+            elif new.step == old.step:
+                old.number += new.number
+                old.total += new.total
             old.low = min(old.low, new.low)
             old.high = max(old.high, new.high)
         elif len(self.bins) > MOST_POINTS:
@@ -70,13 +76,13 @@ class _Line:
         """Forget the values at `step` and after it. The steps must have been added in ascending order."""
         while self.bins:
             last = next(reversed(self.bins.values()))
-            if last.steps / last.number < step:
+            if last.step < step:
                 return
             self.bins.popitem()
 
     def points(self) -> tuple[Points, Points, Points]:
-        """Return three lists of (step, value): the mean, the minimum and the maximum of each bin."""
-        bins = [(group.steps / group.number, group) for _, group in sorted(self.bins.items())]
+        """Return three lists of (step, value): the last, the lowest and the highest of each bin."""
+        bins = [(group.step, group) for _, group in sorted(self.bins.items())]
         return (
             [(step, group.total / group.number) for step, group in bins],
             [(step, group.low) for step, group in bins],
@@ -91,7 +97,6 @@ class Values:
         self._last_steps: dict[str, float] = {}
         #: by actor, or one for all under the empty name
         self._lines: defaultdict[str, _Line] = defaultdict(_Line)
-        self._last = math.nan
         self._left_out = 0
         #: true if an actor has logged more than one value
         self.repeated = False
@@ -106,14 +111,13 @@ class Values:
             if step < self._last_steps[actor]:
                 self._drop_from(actor, step)
         self._last_steps[actor] = step
-        self._last = value
         is_averaged = len(self._last_steps) > MOST_SERIES
         if is_averaged and "" not in self._lines:
             for name in list(self._lines):
                 for old_bin in self._lines.pop(name).bins.values():
                     self._lines[""].add(old_bin)
         if abs(value) < MOST_DRAWN:
-            self._lines["" if is_averaged else actor].add(_Bin(1, step, value, value, value))
+            self._lines["" if is_averaged else actor].add(_Bin(step, 1, value, value, value))
         else:
             self._left_out += 1
 
@@ -127,7 +131,8 @@ class Values:
 
     def curve(self, role: str, name: str) -> Curve:
         """Return the collected values as the curve of metric `name`: a line for each actor, or their mean."""
-        lines = {actor: self._lines[actor].points() for actor in in_order(self._lines)}
+        drawn = in_order(actor for actor, line in self._lines.items() if line.bins)
+        lines = {actor: self._lines[actor].points() for actor in drawn}
         different = {value for _, low, high in lines.values() for _, value in (*low, *high)}
         edges = [(low, high) for _, low, high in lines.values() if low != high]
         series = {
@@ -136,13 +141,11 @@ class Values:
         constant = None
         if len(different) == 1 and not self._left_out:
             constant = different.pop()
-        last = None
-        if len(self._last_steps) == 1:
-            last = self._last
+        last = [points[-1][1] for points in series.values()]
         bands = {}
         if edges and len(lines) == 1:
             bands = {"lowest to highest": edges[0]}
-        return Curve(role, name, series, constant=constant, last=last, bands=bands, left_out=self._left_out)
+        return Curve(role, name, series, constant, last, bands, self._left_out, is_mean="" in lines)
 
 
 class _ExactValues:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -16,7 +16,7 @@ from roleml.library.caveats import Caveat
 from roleml.library.recorder.accounts import PERIODS, TOTALS
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
-from roleml.library.recorder.record import ACTORS, gaps_of
+from roleml.library.recorder.record import ACTORS, OUTDATED, gaps_of
 from roleml.runs.account.advice import speed_advice
 from roleml.runs.account.stored import StoredAccount
 from roleml.runs.account.stragglers import has_notable_straggler, slowest_line
@@ -26,7 +26,7 @@ from roleml.runs.natural_order import in_order, natural
 from roleml.runs.notes import RunNotes
 from roleml.runs.options import OPTIONS
 from roleml.runs.pages.charts import Curve
-from roleml.runs.place import FLEET_COUNTS, SITE_ABSENCES
+from roleml.runs.place import AT_HUB, FLEET_COUNTS, HUB_ROLES, SITE_ABSENCES
 from roleml.runs.reading.digest import Digest, Digester, Share, Span
 from roleml.runs.reading.interpretation import Interpretation
 from roleml.runs.reading.result import RunResult
@@ -92,6 +92,8 @@ class Run:
     outcome: Mapping[str, Any] = field(default_factory=dict, repr=False)
     #: the stamp of the run's files before they were read; empty unless the `Reader` `keeps_steps`
     stamp: str = field(default="", repr=False, compare=False)
+    #: the actors that gave no report at the run's end; None if the recording has not listed them
+    outdated: Collection[str] | None = None
 
     @staticmethod
     def read(folder: Path) -> Run:
@@ -123,6 +125,37 @@ class Run:
         else:
             state = "complete" if self.complete else "running"
         return {"complete": "finished", "running": "not finished"}.get(state, state)
+
+    @property
+    def sites(self) -> Mapping[str, str]:
+        """The site of each actor that has not run at the hub itself. It is empty for a local run."""
+        details = self.description.details if self.description else {}
+        sites: Mapping[str, str] = details.get(AT_HUB, {}).get("devices", {})
+        if FLEET_COUNTS in details:  # an open run has stored only its first sites
+            return {name: name for name in (*sites, *self.actors) if name not in ("server", "conductor")}
+        return sites
+
+    @cached_property
+    def own_reports(self) -> Mapping[str, Mapping[str, Any]]:
+        """The reports in `actors`, without the roles and the actor that a hub has added to the run."""
+        if not self.sites:
+            return self.actors
+        return {
+            name: {**report, "roles": {k: v for k, v in report["roles"].items() if k not in HUB_ROLES}}
+            for name, report in self.actors.items()
+            if name in self.sites or HUB_ROLES.isdisjoint(report["roles"])
+        }
+
+    @property
+    def actor_names(self) -> Collection[str]:
+        """The names of the run's actors that have given a report, have logged metrics, or had a site."""
+        return {*self.own_reports, *self.digest.actors, *self.sites}
+
+    def has_final_report(self, actor: str) -> bool:
+        """Return True if an actor's report is from the end of the run."""
+        if self.outdated is None:
+            return self.complete and actor in self.actors
+        return actor in self.actors and actor not in self.outdated
 
     @cached_property
     def digest(self) -> Digest:
@@ -192,9 +225,9 @@ class Run:
             ]
         links = [
             Link(source, target, nbytes)
-            for source, report in self.actors.items()
+            for source, report in self.own_reports.items()
             for target, nbytes in report.get("links", {}).items()
-            if target in self.actors and nbytes
+            if target in self.own_reports and nbytes
         ]
         return sorted(links, key=lambda link: -link.nbytes)
 
@@ -296,6 +329,7 @@ class Reader:
                 account_error,
                 outcome,
                 stamp,
+                actors_file.get(OUTDATED),
             )
 
     def _reset(self, run_id: object) -> None:

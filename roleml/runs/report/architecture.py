@@ -26,9 +26,11 @@ MOST_LABELLED_EDGES = 16
 _LONGEST_LABEL = 20
 #: sizes in pixels
 _ROW_HEIGHT = 28
-_COLUMN_WIDTH = 330
-_LABEL_WIDTH = 150
+_EDGE_LENGTH = 180
+_CHARACTER_WIDTH = 8
 _WIDEST_EDGE = 5
+#: On a narrow screen, a drawing shrinks to this share of its size. Beyond that, it scrolls sideways.
+_SMALLEST_SCALE = 0.7
 
 Point = tuple[float, float]
 
@@ -121,6 +123,11 @@ class _Branch:
         return max((member.depth + 1 for member in self.members), default=0)
 
     @property
+    def longest_label(self) -> int:
+        """The number of characters of the longest label in this branch."""
+        return max([len(self.label), *(member.longest_label for member in self.members)])
+
+    @property
     def most_bytes(self) -> int:
         """The largest traffic on any edge of this branch."""
         return max([self.received + self.sent, *(member.most_bytes for member in self.members)])
@@ -153,16 +160,18 @@ def _draw_tree(root: _Branch) -> str:
     edges = []
     nodes = []
     most_bytes = root.most_bytes
+    label_width = _CHARACTER_WIDTH * (min(root.longest_label, _LONGEST_LABEL) + 1)
+    column_width = label_width + _EDGE_LENGTH
 
     def draw(branch: _Branch, x: float, first_row: int) -> Point:
         """Draw a branch whose box begins at `x`. Return the point at which its parent's edge ends."""
         y = (first_row + branch.rows / 2) * _ROW_HEIGHT + 8
-        nodes.append(f'<rect x="{x}" y="{y - 11}" width="{_LABEL_WIDTH}" height="22" rx="6"/>')
-        nodes.append(_label(branch.label, f'x="{x + _LABEL_WIDTH / 2}" y="{y}" text-anchor="middle"'))
+        nodes.append(f'<rect x="{x}" y="{y - 11}" width="{label_width}" height="22" rx="6"/>')
+        nodes.append(_label(branch.label, f'x="{x + label_width / 2}" y="{y}" text-anchor="middle"'))
         row = first_row
         for member in branch.members:
-            end_x, end_y = draw(member, x + _COLUMN_WIDTH, row)
-            path = f"M{x + _LABEL_WIDTH} {y}h20V{end_y}H{end_x}"
+            end_x, end_y = draw(member, x + column_width, row)
+            path = f"M{x + label_width} {y}h20V{end_y}H{end_x}"
             tooltip = _describe_traffic(branch.label, member.label, member.received, member.sent)
             edges.append(_edge(path, (member.received + member.sent) / most_bytes, tooltip))
             nodes.append(
@@ -172,7 +181,7 @@ def _draw_tree(root: _Branch) -> str:
         return x, y
 
     draw(root, 1, 0)
-    width = root.depth * _COLUMN_WIDTH + _LABEL_WIDTH + 2
+    width = root.depth * column_width + label_width + 2
     caption = "Each edge shows the bytes sent to the right, and the bytes sent back."
     return _figure([*edges, *nodes], width, root.rows * _ROW_HEIGHT + 8, caption)
 
@@ -191,7 +200,7 @@ def _draw_circle(graph: TrafficGraph) -> str:
     radius = min(260, 90 + 8 * len(actors))
     longest_label = min(_LONGEST_LABEL, max(len(graph.name_of(actor)) for actor in actors))
     is_crowded = len(actors) > 20
-    centre_x = radius + 20 + 8 * longest_label
+    centre_x = radius + 20 + _CHARACTER_WIDTH * longest_label
     centre_y = centre_x if is_crowded else radius + 30
     places = {}
     nodes = []
@@ -269,8 +278,9 @@ def _bytes_label(centre: Point, label: str) -> str:
 
 
 def _figure(shapes: Iterable[str], width: int, height: int, caption: str) -> str:
-    """Wrap SVG shapes in a drawing of this size in pixels, which scrolls sideways on a narrow screen."""
+    """Wrap SVG shapes in a drawing of this size in pixels, which adapts to a narrow screen."""
     return (
-        f'<div class="wide"><svg class="architecture" width="{width}" height="{height}">{"".join(shapes)}'
+        f'<div class="wide"><svg class="architecture" width="{width}" height="{height}" '
+        f'viewBox="0 0 {width} {height}" style="min-width:{_SMALLEST_SCALE * width:.0f}px">{"".join(shapes)}'
         f'</svg></div><p class="faint">{text(caption)}</p>'
     )

@@ -4,39 +4,38 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from html import escape, unescape
 from pathlib import Path
-from typing import Any
 
 from roleml.library.recorder.entries import NOT_SCORES, TOTALS
 from roleml.library.recorder.logs import LOGS, LogLine
 from roleml.runs.folder import PAGE
 from roleml.runs.listing import cache_scores
 from roleml.runs.log_times import log_time
-from roleml.runs.pages.charts import curve, number, table, text
+from roleml.runs.pages.charts import curve, folded, number, table, text
 from roleml.runs.pages.frame import POLICY, html_document, live_part
 from roleml.runs.reading.reader import Curve, Reader, Run, in_order
 from roleml.runs.reading.scores import HIDDEN, is_hidden
+from roleml.runs.report.actors import actors_html, with_both_names
 from roleml.runs.report.architecture import architecture_html
 from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, log_button, timeline
 from roleml.runs.report.forecasts import forecasts_html
 from roleml.runs.report.result import result_of, returned_by_role
-from roleml.runs.report.summary import by_class, summary
+from roleml.runs.report.summary import Status, by_class, summary
 from roleml.runs.report.time_spent import slowest_first, time_spent_html, timeline_html
 from roleml.runs.statistics.page import body as statistics_html
 from roleml.runs.topology import Edge, Group, Topology
 from roleml.shared.printable import printable
 from roleml.shared.replacing import replace_text
-from roleml.shared.units import SECOND, TimeUnit, ago, size, unit_for
+from roleml.shared.units import SECOND, TimeUnit, size, unit_for
 
 __all__ = ["PAGE", "POLICY", "html", "write", "write_page"]
 
 MOST_CURVES = 12
 MOST_LINKS = 10
 MOST_SHARES = 50
-MOST_ACTORS = 200
 #: The maximum number of lines of all logs together, and of one of them.
 MOST_LINES = 6000
 LONGEST_LOG = 500
@@ -65,24 +64,25 @@ def write_page(run: Run, file: Path | None = None) -> Path:
     return page
 
 
-def html(run: Run, *, live: str | None = None, top: str = "") -> str:
+def html(run: Run, *, live: str | None = None, top: str = "", status: Status | None = None) -> str:
     """Render the report of a run as a self-contained HTML page.
 
     Args:
         live: an id for the browser tab, if the page should keep polling for changes of the run.
         top: HTML for the top of the page. It is not escaped.
+        status: the run's state according to a hub, which knows more than the folder.
     """
+    status = status or Status.of(run, live=live is not None)
     if not run.drawn:
         run.drawn.update(
             architecture=_section("Architecture", architecture_html(run.links(), run.notes.name_of)),
             roles=_section("Calls and events between roles", _roles_html(run)),
             traffic=_section("Traffic between actors", _traffic_html(run)),
-            actors=_section("Actors", _actors_html(run)),
         )
     result = result_of(run)
     parts = {
         "top": top,
-        "summary": summary(run, result, live=live is not None),
+        "summary": summary(run, result, status),
         "returned": _returned_html(run),
         "statistics": _section("Statistics", statistics_html(run.statistics.study) if run.statistics else ""),
         "baselines": _section("Local-only and federated training", _baselines_html(run)),
@@ -93,6 +93,7 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
         "time": _section("Where the time went", time_spent_html(run)),
         "participation": _section("Participation", _participation_html(run)),
         **run.drawn,
+        "actors": _section("Actors", actors_html(run, has_ended=status.has_ended)),
         "configuration": _section("Configuration and versions", _configuration_html(run)),
     }
     sections = [live_part(name, body) for name, body in parts.items()]
@@ -110,8 +111,8 @@ def _section(title: str, body: str) -> str:
 def _returned_html(run: Run) -> str:
     """Render the values that `run()` of a role has returned as the result, or "" for any other run."""
     caption, values = returned_by_role(run) or ("", {})
-    rows = [[text(name), text(value)] for name, value in values.items()]
-    return _section(caption[:1].upper() + caption[1:], table(["name", "value"], rows) if rows else "")
+    items = "".join(f"<dt>{text(name)}</dt><dd>{text(value)}</dd>" for name, value in values.items())
+    return _section(caption[:1].upper() + caption[1:], items and f"<dl>{items}</dl>")
 
 
 def _baselines_html(run: Run) -> str:
@@ -257,7 +258,7 @@ _EDGE_WORDS = {
 
 def _roles_html(run: Run) -> str:
     """Render a card for each group of similar actors, with the calls and subscriptions of its roles."""
-    topology = Topology.live({name: run.actors[name] for name in in_order(run.actors)})
+    topology = Topology.live({name: run.own_reports[name] for name in in_order(run.own_reports)})
     named = {group.key: Group(list(map(run.notes.name_of, group.names))) for group in topology.groups}
 
     def line(edge: Edge, group_key: str) -> str:
@@ -333,55 +334,6 @@ def _traffic_html(run: Run) -> str:
     return table(["from", "to", "bytes", ""], rows, numbers={2}) + note
 
 
-def _actors_html(run: Run) -> str:
-    """Render the table of actors with their roles, host, uptime, sent bytes and failures, or "" if empty."""
-    rows = []
-    by_work = sorted(run.actors, key=lambda name: _importance(run.actors[name]), reverse=True)
-    for name in in_order(by_work[:MOST_ACTORS]):
-        report = run.actors[name]
-        roles = [role for role in report["roles"] if role != "actor"]
-        failures = sum(role.get("failures", 0) for role in report["roles"].values())
-        failure = report.get("last_failure")
-        last = ""
-        if failure:
-            last = f"{failure['where']}: {failure['type']}: {failure['text']}"
-        rows.append(
-            [
-                log_button(name, _with_both_names(run, name)),
-                escape(", ".join(roles)),
-                escape(f"{report['host']}, {report['pid']}"),
-                ago(report["up_s"]),
-                size(report["sent"]["nbytes"]),
-                f'<span class="bad">{failures}</span>' if failures else "0",
-                text(last[:200]),
-            ]
-        )
-    up = "uptime (simulated)" if run.is_virtual else "uptime"
-    heads = f"actor,roles,host and process id,{up},sent to the broker,failures,last failure".split(",")
-    note = ""
-    if len(run.actors) > MOST_ACTORS:
-        shown = f"{MOST_ACTORS} of {len(run.actors)} actors"
-        note = f'<p class="faint">Shown: {shown}, those with failures and those that sent most.</p>'
-    if not rows:
-        return ""
-    if run.description and run.description.resumed:
-        note += '<p class="faint">This table and the calls between roles count since the run was resumed.</p>'
-    return table(heads, rows, numbers={4, 5}, texts={6}) + note
-
-
-def _with_both_names(run: Run, actor: str) -> str:
-    """Label an actor as "north (client1)" if the user has another name for it, since logs use the latter."""
-    name = run.notes.name_of(actor)
-    if name == actor:
-        return actor
-    return f"{name} ({actor})"
-
-
-def _importance(report: Mapping[str, Any]) -> tuple[bool, int]:
-    """Return a sort key for an actor's status report: whether it had a failure, then its sent bytes."""
-    return bool(report.get("last_failure")), report["sent"]["nbytes"]
-
-
 def _configuration_html(run: Run) -> str:
     """Render the command, seed, commit, package versions and configuration file of a run."""
     facts: dict[str, object] = {}
@@ -402,7 +354,7 @@ def _configuration_html(run: Run) -> str:
     if items:
         body = f"<dl>{''.join(items)}</dl>"
     if run.configuration is not None:
-        body += f"<details><summary>config.yaml</summary><pre>{escape(run.configuration)}</pre></details>"
+        body += folded("config-file", "config.yaml", f"<pre>{escape(run.configuration)}</pre>")
     return body
 
 
@@ -424,7 +376,7 @@ def _log_panels(run: Run, actors: Iterable[str]) -> Iterator[str]:
             note = f"Times are simulated. {note}"
         yield (
             f'<div class="part" popover id="log-{escape(name)}"><header>'
-            f"<h2>{text(_with_both_names(run, name))}</h2>"
+            f"<h2>{text(with_both_names(run, name))}</h2>"
             f'<button class="close" popovertarget="log-{escape(name)}" aria-label="close">×</button></header>'
             f'<p class="faint">{note}</p><ol class="log">{shown}</ol></div>\n'
         )

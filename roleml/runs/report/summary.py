@@ -5,17 +5,18 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.record import NOT_WHOLE
 from roleml.library.rounds.metrics import MEAN_MODEL
 from roleml.runs.notes import STORED_LABELS, RunNotes
-from roleml.runs.pages.charts import lines, number, table, text
+from roleml.runs.pages.charts import folded, lines, number, table, text
 from roleml.runs.place import held_back_notice
 from roleml.runs.reading.reader import Run
 from roleml.runs.reading.result import RunResult
 from roleml.runs.reading.scores import Scores
+from roleml.runs.report.actors import actor_count
 from roleml.runs.report.result import Result
 from roleml.runs.report.subject import subject_of
 from roleml.runs.result_lines import caveat_lines, participation_lines
@@ -26,19 +27,36 @@ MOST_CLASSES = 50
 OPEN_WARNINGS = 2
 OPEN_DATA_WARNINGS = 20
 MOST_WARNINGS = 100
+#: A run has stalled if it logs nothing for this time, and for the usual time of so many steps.
+SILENT_S = 15.0
+SILENT_STEPS = 3
 
 
-def summary(run: Run, result: Result, *, live: bool) -> str:
-    """Render the top of a report: the run's state, model and data, headline metrics, and warnings.
+class Status(NamedTuple):
+    """The state that a page shows for its run."""
 
-    With `live`, the run is shown as running, with a progress bar.
-    """
+    state: str
+    #: True if the run is known to wait for an actor that is away or hangs
+    is_stalled: bool = False
+
+    @staticmethod
+    def of(run: Run, *, live: bool) -> Status:
+        """Return the state in a run's folder. Only a `live` page knows that the run is still running."""
+        return Status("running" if live else run.state)
+
+    @property
+    def has_ended(self) -> bool:
+        return self.state not in ("queued", "running", "not finished")
+
+
+def summary(run: Run, result: Result, status: Status) -> str:
+    """Render the top of a report: the run's state, model and data, headline metrics, and warnings."""
     progress = run.digest.progress
-    state = "running" if live else run.state
+    state = status.state
     facts = [
         _start_time_text(run),
         progress.position,
-        *_duration_texts(run, live=live),
+        *_duration_texts(run, status),
         _describe_size(run),
     ]
     if run.description:
@@ -57,15 +75,15 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
     items = "".join(subject)
     if items:
         parts.append(f'<dl class="subject">{items}</dl>')
-    if live and progress.total:
+    if state == "running" and progress.total:
         parts.append(
             f'<div class="progress"><i style="width:{progress.done / progress.total:.1%}"></i></div>'
         )
     reason = (run.description and run.description.reason) or "Its numbers are not final."
     if state == "failed":
         parts.append(_alarm("The run failed", reason))
-    elif state == "interrupted":
-        parts.append(_alarm("The run was interrupted", reason))
+    elif state in ("interrupted", "stopped"):
+        parts.append(_alarm(f"The run was {state}", reason))
     if run.description and (notice := held_back_notice(run.description)):
         parts.append(_alarm("The sites did not get this model", notice))
     if run.gaps:
@@ -92,17 +110,23 @@ def _start_time_text(run: Run) -> str:
     return time.strftime("began %Y-%m-%d %H:%M:%S", time.localtime(began))
 
 
-def _duration_texts(run: Run, *, live: bool) -> list[str]:
-    """Return phrases for a run's real or simulated duration, and for the time left if it is `live`."""
+def _duration_texts(run: Run, status: Status) -> list[str]:
+    """Return phrases for a run's real or simulated duration, and for the time left while it advances."""
     if run.description is None or not run.is_virtual:
         texts = [f"duration {clock(run.seconds)}"]
         left_s = run.digest.progress.left_s
-        if live and left_s is not None:
+        if status.state == "running" and left_s is not None and not (status.is_stalled or _is_silent(run)):
             texts.append(f"{clock(left_s)} left")
         return texts
     if run.description.resumed or run.real_seconds is None:
         return [f"{run.simulated} simulated"]
     return [f"{run.simulated} simulated in {duration(run.real_seconds)}"]
+
+
+def _is_silent(run: Run) -> bool:
+    """Return True if a run has logged nothing for so long that its pace no longer predicts its end."""
+    step_s = run.seconds / max(run.digest.progress.done, 1)
+    return time.time() - run.ended > max(SILENT_S, SILENT_STEPS * step_s)
 
 
 def _privacy_html(run: Run) -> str:
@@ -190,10 +214,10 @@ def _warnings_html(run: Run, notes: RunNotes) -> str:
         if not warning.startswith(NOT_WHOLE) and warning not in known
     ]
     visible = 0 if run.state == "failed" else OPEN_WARNINGS  # they would repeat the failure
-    folded = paragraphs[visible:]
-    if folded:
-        title = counted(len(folded), "more warning" if visible else "warning")
-        paragraphs[visible:] = [f"<details><summary>{title}</summary>{''.join(folded)}</details>"]
+    rest = paragraphs[visible:]
+    if rest:
+        title = counted(len(rest), "more warning" if visible else "warning")
+        paragraphs[visible:] = [folded("warnings", title, "".join(rest))]
     return "".join(paragraphs)
 
 
@@ -262,4 +286,4 @@ def _describe_size(run: Run) -> str:
     """Return the number of a run's actors. An open run has no fixed ones, so count its fitting sites."""
     if run.result.fleet is not None:
         return f"{counted(run.result.fleet.fitting, 'site')} in the fleet"
-    return counted(run.actor_count or len(run.actors or run.digest.actors), "actor")
+    return counted(actor_count(run), "actor")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import statistics
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from itertools import groupby
 
 from roleml.runs.account.activity import activity_of, main_actors, sampled_window
@@ -13,7 +13,7 @@ from roleml.runs.natural_order import in_order
 from roleml.runs.pages.charts import SIZE, Axis, Bar, histogram, stretching_svg, table, text, tick_labels
 from roleml.runs.reading.reader import Run
 from roleml.runs.report.charts import MOST_ROWS, log_button
-from roleml.shared.accounting.notes import PHASES, QUEUED, WAITING
+from roleml.shared.accounting.notes import COMPUTING, PHASES, QUEUED, WAITING
 from roleml.shared.units import counted, precise_duration, size, unit_for
 
 #: The number of cells in a row of the timeline. It bounds the page's size.
@@ -24,6 +24,13 @@ MOST_ROUNDS = 5
 _BINS = 30
 #: A chain shows the steps that have at least this share of their round.
 _SMALLEST_SHARE = 0.01
+#: The account times a handler only as a whole, and `run()` not at all. The user's code may wait in both.
+IN_HANDLER = "in a handler"
+NOT_MEASURED = "not measured"
+_UNCERTAIN = {
+    IN_HANDLER: "A handler of your own role may compute or wait.",
+    NOT_MEASURED: "Work and waits within <code>run()</code> are not measured.",
+}
 
 
 def timeline_html(run: Run) -> str:
@@ -32,7 +39,11 @@ def timeline_html(run: Run) -> str:
     began, ended = sampled_window(account)
     if ended <= began:
         return ""
-    activity = activity_of(account, in_order(main_actors(account, MOST_ROWS)), CELLS)
+    activity = {}
+    for actor, cells in activity_of(account, in_order(main_actors(account, MOST_ROWS)), CELLS).items():
+        names = _cautious_names(run, actor)
+        activity[actor] = [names.get(phase, phase) for phase in cells]
+    phases = {phase for cells in activity.values() for phase in cells}
     rounds = [period for period in account.rounds if period.began < ended]
     borders = "".join(
         f"M{SIZE * (each.began - began) / (ended - began):.0f} 0v{SIZE}" for each in rounds[1:100]
@@ -44,6 +55,7 @@ def timeline_html(run: Run) -> str:
     unit = unit_for(ended - began)
     ticks = tick_labels(Axis([0, (ended - began) / unit.seconds], 5), "left", f" {unit.symbol}")
     remarks = ["Times are simulated." if run.is_virtual else "Each call is timed by its caller's clock."]
+    remarks += [remark for phase, remark in _UNCERTAIN.items() if phase in phases]
     if len(rounds) > 1:
         remarks.append("Vertical lines separate the rounds.")
     if run.result.fleet is not None:
@@ -58,10 +70,20 @@ def timeline_html(run: Run) -> str:
         remarks.append(f"These are {len(activity)} actors, with a sample of their calls.")
     return (
         f'<div class="timeline">{"".join(rows)}<span></span><div class="seconds">{ticks}</div></div>'
-        + _legend(phase for cells in activity.values() for phase in cells)
+        + _legend(phases)
         + f'<p class="faint">{" ".join(remarks)} Click on an actor to read its log. To zoom in, write a '
         "trace with <code>roleml report --trace</code>, and open it in Perfetto.</p>"
     )
+
+
+def _cautious_names(run: Run, actor: str) -> dict[str, str]:
+    """Return other names for the phases that claim too much about an actor with the user's own roles."""
+    roles = run.actors.get(actor, {}).get("roles", {}).values()
+    own_roles = [role for role in roles if not role.get("class", "roleml.").startswith("roleml.")]
+    names = {COMPUTING: IN_HANDLER} if own_roles else {}
+    if any("run" in role for role in own_roles):
+        names[WAITING] = NOT_MEASURED
+    return names
 
 
 def _css_class(phase: str) -> str:
@@ -84,10 +106,10 @@ def _phase_shapes(cells: Sequence[str]) -> list[str]:
     ]
 
 
-def _legend(phases: Iterable[str]) -> str:
+def _legend(phases: Collection[str]) -> str:
     """Render the colour of each of these phases, once."""
-    shown = set(phases)
-    items = [f'<li><i class="{_css_class(phase)}"></i>{phase}</li>' for phase in PHASES if phase in shown]
+    shown = [phase for phase in (*PHASES, *_UNCERTAIN) if phase in phases]
+    items = [f'<li><i class="{_css_class(phase)}"></i>{phase}</li>' for phase in shown]
     return f'<ul class="legend phases">{"".join(items)}</ul>'
 
 
@@ -163,7 +185,9 @@ def _callees_html(run: Run) -> str:
             rows.append([label, calls, *durations, precise_duration(own.longest_s)])
             if decided:
                 rows[-1].append("" if index else str(decided.get(actor, 0)))
-    heads = ["actor and handler", "calls", *phases, "longest call"]
+    has_own_roles = any(_cautious_names(run, actor) for actor in shown)
+    titles = [IN_HANDLER if phase == COMPUTING and has_own_roles else phase for phase in phases]
+    heads = ["actor and handler", "calls", *titles, "longest call"]
     if decided:
         heads.append("rounds as the slowest")
     remark = "Mean times of the answered calls, excluding evaluation. An actor's calls can overlap."
