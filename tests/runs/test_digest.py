@@ -66,7 +66,7 @@ def test_a_diverged_value_is_counted_and_makes_a_curve_not_constant(value: float
 def test_neighbours_share_a_point_as_soon_as_there_are_too_many() -> None:
     values = [("a", step, 3 * step) for step in range(1000, 1001 + MOST_POINTS)]
     assert len(curve(*values[:-1]).series["a"]) == MOST_POINTS
-    pairs = [(step + 0.5, 3 * step + 1.5) for step in range(1000, 1000 + MOST_POINTS, 2)]
+    pairs = [(step, 3 * step) for step in range(1001, 1000 + MOST_POINTS, 2)]
     assert curve(*values).series["a"] == [*pairs, values[-1][1:]]
 
 

@@ -306,7 +306,7 @@ class Worker(rml.Role, rml.Runnable):
     def work(self, steps):
         for number in range(1, steps + 1):
             time.sleep(0.02)
-            self.call("center/center", "step", {"number": number})
+            self.call(RoleInstanceID("center", "center"), "step", {"number": number})
 
 
 def rows_of_actors(browser):
