@@ -90,7 +90,7 @@ def test_the_last_value_is_the_end_of_the_drawn_lines(actors: int, last: str) ->
         for actor in range(1, actors + 1):
             values.add(f"c{actor}", 1000 - step, actor + step)
     html = charts.curve(values.curve("r", "loss"))
-    assert f"<small>last</small> {last}</output>" in html
+    assert f"<small>{'last mean' if actors == 9 else 'last'}</small> {last}</output>" in html
     assert f' 1000:{last.split(maxsplit=1)[0]}"' in html
 
 

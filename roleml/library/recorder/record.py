@@ -176,7 +176,10 @@ class Record:
         """Replace the reports of these actors. Those `after_failure` are the last ones of the run."""
         self.reports = {**self.reports, **reports}
         try:
-            self._write(last_reports=reports if after_failure else None)
+            if after_failure:
+                self._write(last_reports=reports, failed=time.time())
+            else:
+                self._write()
         except OSError as error:  # `finish` raises it, if it lasts
             if not self._told_full_disk(error):
                 warn_once(logger, f"the reports of the actors are not recorded: {explain(error)}")

@@ -45,7 +45,7 @@ class Curve:
     left_out: int = 0
     #: True if these values are scores that a hub has hidden
     hides: bool = False
-    #: True if its one line is the mean of many actors
+    #: True if any point is the mean of several values, from many actors or from one step
     is_mean: bool = False
 
 
@@ -132,7 +132,8 @@ def curve(data: Curve, chosen: float | None = None) -> str:
     last = ""
     if data.last:
         extremes = dict.fromkeys(map(y.label, (min(data.last), max(data.last))))
-        last = f"<output><small>last</small> {' to '.join(extremes)}</output>"
+        caption = "last mean" if data.is_mean else "last"
+        last = f"<output><small>{caption}</small> {' to '.join(extremes)}</output>"
     widest_label = max(len(y.label(tick)) for tick in y.ticks)
     legend = "".join(
         f'<li><i class="{css_class}"></i>{text(name)}</li>' for name, css_class in css_classes.items()
@@ -142,7 +143,7 @@ def curve(data: Curve, chosen: float | None = None) -> str:
         legend += f'<li class="bad">{counted(data.left_out, "value")} {reason}</li>'
     return (
         f'<figure class="chart"><figcaption><span>{text(data.role)} <b>{text(data.name)}</b></span>{last}'
-        f'</figcaption><div class="plot" style="--label:{widest_label}ch">'
+        f'</figcaption><div class="plot{" means" if data.is_mean else ""}" style="--label:{widest_label}ch">'
         f"{stretching_svg(parts)}{''.join(ends)}{tick_labels(y, 'top')}{tick_labels(x, 'left')}</div>"
         f'<ul class="legend">{legend}</ul></figure>'
     )

@@ -28,7 +28,8 @@ function showValues() {
   cursor.style.left = `${x / 10}%`;
   const tip = cursor.appendChild(document.createElement("div"));
   tip.className = x > 500 ? "tip before" : "tip";
-  tip.textContent = [`step ${step}`, ...values].join("\n");
+  const title = plot.classList.contains("means") ? `mean of step ${step}` : `step ${step}`;
+  tip.textContent = [title, ...values].join("\n");
 }
 
 for (const type of ["pointerdown", "pointermove"]) {

@@ -145,7 +145,8 @@ class Values:
         bands = {}
         if edges and len(lines) == 1:
             bands = {"lowest to highest": edges[0]}
-        return Curve(role, name, series, constant, last, bands, self._left_out, is_mean="" in lines)
+        is_mean = any(group.number > 1 for line in self._lines.values() for group in line.bins.values())
+        return Curve(role, name, series, constant, last, bands, self._left_out, is_mean=is_mean)
 
 
 class _ExactValues:

@@ -302,7 +302,8 @@ class Reader:
             digest = self._digester.add(entries)
             if needs_times:
                 self._lines.extend(self._logs.new())
-            times = [*digest.times, *(actors_file[key] for key in ("began", "ended") if key in actors_file)]
+            times = [actors_file[key] for key in ("began", "failed", "ended") if key in actors_file]
+            times += digest.times
             if description and description.is_virtual:  # a run that has failed may have only its log
                 times += [VIRTUAL_EPOCH_S, *(line.time for line in self._lines)]
             times = times or [description.time if description else 0.0]

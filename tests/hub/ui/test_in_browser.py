@@ -226,7 +226,7 @@ def test_a_run_without_a_site_says_whether_it_goes_on(browser, tmp_path):
         "the run goes on without pi2; to use all its actors, bring pi2 back, or add a site that can take "
         f"over from {end}"
     )
-    assert "waiting for pi2" not in elastic
+    assert ("waiting for pi2" in elastic, "missing pi2 (offline for 5 s)" in elastic) == (False, True)
 
 
 SITE = """
