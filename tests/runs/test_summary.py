@@ -42,6 +42,18 @@ def test_the_facts_have_the_duration_and_all_bytes() -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("silent_s", "is_stalled", "has_estimate"), [(1, False, True), (1, True, False), (600, False, False)]
+)
+def test_only_a_run_that_advances_has_time_left(monkeypatch, silent_s, is_stalled, has_estimate) -> None:
+    entries = [
+        Entry(1e9 + step, RoleInstanceID("a", "x"), step, {"steps": 800, "loss": 1}) for step in (1, 2)
+    ]
+    run = replace(RUN, entries=entries, began=1e9, ended=1e9 + 2)
+    monkeypatch.setattr("time.time", lambda: run.ended + silent_s)
+    assert (" left" in words(summary(run, result(), Status("running", is_stalled)))) == has_estimate
+
+
 def test_only_a_live_page_has_a_bar() -> None:
     entries = [Entry(1e9 + step, RoleInstanceID("a", "x"), step, {"steps": 8, "loss": 1}) for step in (1, 2)]
     run = replace(RUN, entries=entries)

@@ -203,7 +203,7 @@ class SiteRecord(Record):
     def is_down(self) -> bool:
         """Return True if it is certain that the site's process is not running."""
         try:
-            with (self.folder / _PROCESS_LOCK).open("r+b") as file:
+            with (self.folder / _PROCESS_LOCK).open("rb") as file:
                 lock_file(file.fileno(), wait=False)
         except OSError:  # it is locked, or the site has never locked it
             return False

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.recorder.accounts import PERIODS, TOTALS, Period, read_totals
+from roleml.runs.place import HUB_ROLES
 from roleml.shared.accounting.notes import OFFLINE, QUEUED, UNANSWERED, WAITING, Step
 from roleml.shared.paths import exists
 
@@ -109,7 +110,7 @@ class StoredAccount:
                     links[process["actor"], partner] += row["sent"]
                     links[partner, process["actor"]] += row["received"]
                     measured_bytes += row["measured"] - row.get("reused", 0)
-                    if row.get("calls"):
+                    if row.get("calls") and HUB_ROLES.isdisjoint(address.split("/")[1:2]):
                         channel = address.rpartition("/")[2]
                         callees[partner].add(row)
                         callees[partner].channels.setdefault(channel, CalleeTimes()).add(row)

@@ -128,11 +128,9 @@ class Run:
 
     @property
     def sites(self) -> Mapping[str, str]:
-        """The site of each actor that has not run at the hub itself. It is empty for a local run."""
+        """The site of each actor that has not run at the hub itself. It is empty for a local or an open run."""
         details = self.description.details if self.description else {}
         sites: Mapping[str, str] = details.get(AT_HUB, {}).get("devices", {})
-        if FLEET_COUNTS in details:  # an open run has stored only its first sites
-            return {name: name for name in (*sites, *self.actors) if name not in ("server", "conductor")}
         return sites
 
     @cached_property
@@ -148,8 +146,8 @@ class Run:
 
     @property
     def actor_names(self) -> Collection[str]:
-        """The names of the run's actors that have given a report, have logged metrics, or had a site."""
-        return {*self.own_reports, *self.digest.actors, *self.sites}
+        """The names of the run's actors that have a report or a site, or else of those with metrics."""
+        return {*self.own_reports, *self.sites} or self.digest.actors
 
     def has_final_report(self, actor: str) -> bool:
         """Return True if an actor's report is from the end of the run."""

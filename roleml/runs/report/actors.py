@@ -7,6 +7,7 @@ from typing import Any
 
 from roleml.runs.natural_order import in_order
 from roleml.runs.pages.charts import table, text
+from roleml.runs.place import FLEET_COUNTS
 from roleml.runs.reading.reader import Run
 from roleml.runs.report.charts import log_button
 from roleml.shared.units import ago, size, some_of
@@ -39,10 +40,15 @@ def actors_html(run: Run, *, has_ended: bool) -> str:
     heads = ["actor", "site"] if run.sites else ["actor"]
     heads += ["roles", "host and process id", uptime, "sent to the broker", "failures", "last failure"]
     remarks = []
-    if actor_count(run) > len(shown):
+    is_open_run = run.description is not None and FLEET_COUNTS in run.description.details
+    if len(run.actor_names) > len(shown):
         remarks.append(
             f"Shown: {len(shown)} of {actor_count(run)} actors, those with failures and those that sent most."
         )
+    elif actor_count(run) > len(shown) and not is_open_run:
+        remarks.append(f"Shown: the {len(shown)} of {actor_count(run)} actors that gave a report.")
+    if is_open_run:
+        remarks.append("These actors run at the hub. Each site of an open run is an actor without a report.")
     if not has_ended:
         remarks.append("The figures are from each actor's latest report.")
     if outdated:

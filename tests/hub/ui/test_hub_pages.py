@@ -60,7 +60,7 @@ def test_an_empty_hub_says_how_to_begin() -> None:
 def test_a_run_with_a_known_end_has_a_bar(position: str, widths: list[str]) -> None:
     page = run_banner(RunView(1, "alice", "study", "running", position=position, hosts=HOSTS))
     assert re.findall(r'<i style="width:(\d+)%', page) == widths
-    assert ">a on a, client2 on b</p>" in page
+    assert ">Sites: a, client2 on b</p>" in page
 
 
 def test_a_refusal_is_marked_and_escaped() -> None:

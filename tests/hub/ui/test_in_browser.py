@@ -133,7 +133,7 @@ def test_a_run_that_ends_without_a_killed_site_has_its_final_state(browser, plac
     stored = record_run(place.folder / "runs" / "1", run.hosts)
     browser.open(f"{pages.url}runs/1/")
     assert browser.text_of(".state") == "running"
-    assert "Purpose: compare <two> rates c1 on north" in browser.text_of(".banner")
+    assert "Purpose: compare <two> rates Sites: c1 on north" in browser.text_of(".banner")
     place.north.base.stop()
     if state == "stopped":
         place.alice.stop_run(1)
