@@ -128,7 +128,7 @@ class Run:
 
     @property
     def sites(self) -> Mapping[str, str]:
-        """The site of each actor that has not run at the hub itself. It is empty for a local or an open run."""
+        """The site of each actor that has not run at the hub. It is empty for a local or an open run."""
         details = self.description.details if self.description else {}
         sites: Mapping[str, str] = details.get(AT_HUB, {}).get("devices", {})
         return sites
