@@ -212,6 +212,8 @@ def test_a_hanging_training_is_told_apart_from_a_long_one(fleet: Fleet) -> None:
         "waiting for lab1 (working for 10 min)",
         "waiting for lab2 (seems to hang: trainer.train has been idle for 10 min)",
         "waiting for lab10 (offline for 40 s)",
+        "the run needs 3 sites, so it waits with no time limit; bring lab10 back, or run 'roleml stop 1' "
+        "and submit it with a lower 'at_least'",
     ]
 
 
