@@ -99,8 +99,8 @@ def run_join(arguments: argparse.Namespace) -> int:
     options = _program_arguments(arguments, "name", "labels", "script", "accept_keys")
     if arguments.systemd and not has_posix():
         raise CommandError(
-            'Windows has no systemd; use the Task Scheduler, as "Start the site after each reboot" in '
-            "docs/deploy/site-owner.md describes"
+            'Windows has no systemd; use the Task Scheduler, as "A site on Windows" in '
+            "docs/reference/platforms.md describes"
         )
     if arguments.systemd:
         return _print_unit("join", options)
