@@ -169,6 +169,7 @@ SHOWN_WITH_BROKER = {
     "site-owner.md": "test_docs_hub.py",
     "site-rules.md": "test_docs_hub.py",
     "site-network.md": "test_docs_hub.py",
+    "own-machines.md": "examples/test_on_own_machines.py",
     "own-devices.md": "hub/test_ten_nights.py",
     "upkeep.md": "released/test_upkeep.py",
 }

@@ -10,7 +10,6 @@ import statistics
 from contextlib import ExitStack
 
 import pytest
-import yaml
 
 from examples.tools import grpo_plot, rl_plot
 from examples.tools.table import EXAMPLES_FOLDER
@@ -24,12 +23,14 @@ from tests.examples.test_grpo import write_example
 from tests.examples.tiny_llama import save_tiny_llama
 from tests.hub.live_world import logs_of, stored_run
 from tests.hub.world import world_on, write
-from tests.manual import DOCS, code_blocks, command_lines, write_named_blocks
+from tests.manual import DOCS, command_lines, write_named_blocks
 from tests.programs import ROOT, Program, run_program
+from tests.shown_output import assert_output_of
 
 pytestmark = [pytest.mark.long, pytest.mark.extra]
 
 PAGE = DOCS / "deploy" / "own-machines.md"
+SIGNED = ["--broker", "lab/me.invitation", "--sign", "lab/keys/me.key"]
 
 
 class Lab(ExitStack):
@@ -51,10 +52,15 @@ class Lab(ExitStack):
         assert code == 0, output
         return output
 
-    def start(self, name):
-        words = (
-            self.command("roleml hub lab") if name == "hub" else ["roleml", "join", f"lab/{name}.invitation"]
-        )
+    def set_up(self):
+        self.callback(self.run, "roleml", "broker", "down", "--host", "localhost", "--delete")
+        self.run(*self.command("roleml broker up"), "--port", str(port_for_both()))
+        self.run(*self.command("roleml hub init"))
+
+    def start(self, name, *words):
+        words = words or ["roleml", "join", f"lab/{name}.invitation"]
+        if name == "hub":
+            words = self.command("roleml hub lab")
         self.programs[name] = self.enter_context(Program(self.folder, *words, **self.environment))
         self.programs[name].line_with("stands by")
 
@@ -64,23 +70,39 @@ class Lab(ExitStack):
 
 
 @pytest.mark.broker
+@pytest.mark.timeout(600)
+def test_the_commands_of_the_page_give_the_output_that_it_shows(tmp_path):
+    write_named_blocks(tmp_path, PAGE)
+    with Lab(tmp_path) as lab:
+        lab.set_up()
+        lab.start("hub")
+        for name, readings in {"pi1": "1 2 3", "pi2": "5 6 7"}.items():
+            (tmp_path / f"{name}.txt").write_text(readings)
+            shutil.move(tmp_path / f"lab/{name}.invitation", tmp_path)
+            lab.start(name, *lab.command(f"roleml join {name}"))
+        assert_output_of(PAGE, "roleml hub lab", lab.programs["hub"].text)
+        assert_output_of(PAGE, "roleml join", lab.programs["pi1"].text)
+        for command in ("roleml submit", "roleml logs", "roleml sweep"):
+            assert_output_of(PAGE, command, lab.run(*lab.command(command)))
+        lab.run(*lab.command("roleml fetch"))
+        _, fetched = lab.command("cat ")
+        assert_output_of(PAGE, "cat ", (tmp_path / fetched).read_text())
+
+
+@pytest.mark.broker
 @pytest.mark.timeout(1200)
 def test_the_learner_reaches_its_goal_with_a_late_site_a_replaced_one_and_a_killed_hub(tmp_path):
     shutil.copytree(EXAMPLES_FOLDER / "rl", tmp_path / "examples" / "rl")
-    config = yaml.safe_load((EXAMPLES_FOLDER / "rl/config.yaml").read_text(encoding="utf-8"))
-    (shown,) = map(yaml.safe_load, code_blocks(PAGE, "yml"))
-    assert all(keys.items() <= config[section].items() for section, keys in shown.items())
     with Lab(tmp_path) as lab:
-        lab.callback(lab.run, "roleml", "broker", "down", "--host", "localhost", "--delete")
-        lab.run(*lab.command("roleml broker up"), "--port", str(port_for_both()))
-        lab.run(*lab.command("roleml hub init lab --own-machines"))
+        lab.set_up()
+        lab.run("roleml", "hub", "init", "lab", "--sites", "pi3")
         assert "amqps://" in (tmp_path / "lab/pi1.invitation").read_text()
         for name in ("hub", "pi1", "pi2", "pi3"):
             lab.start(name)
         client = lab.enter_context(connect(str(tmp_path / "lab/me.invitation")))
         # Slower steps leave time for the faults, and the spare site does not wait for half a minute.
         settings = ["--set", "step_s=0.004", "--set", "fleet.wait_s=2"]
-        submit = [word for word in lab.command("roleml submit") if word != "--watch"]
+        submit = ["roleml", "submit", "examples/rl/config.yaml", *SIGNED]
         assert "actors at the hub: center" in lab.run(*submit, *settings)
 
         def recorded(name):
@@ -90,7 +112,7 @@ def test_the_learner_reaches_its_goal_with_a_late_site_a_replaced_one_and_a_kill
 
         wait_until(lambda: recorded("mean_return"))
         (vacant,) = {"fast1", "fast2", "killed", "slow"} - client.view(1).hosts.keys()
-        lab.run(*lab.command("roleml hub init lab --sites"))
+        lab.run("roleml", "hub", "init", "lab", "--sites", "pi4")
         lab.start("pi4")
         wait_until(lambda: recorded(f"lag_{vacant}"))
 
@@ -108,12 +130,11 @@ def test_the_learner_reaches_its_goal_with_a_late_site_a_replaced_one_and_a_kill
         lab.start("hub")
         watched = lab.run("roleml", "watch", "1", "--broker", "lab/me.invitation")
         assert "waiting for run() of center/learner" in watched
-        lab.run(*lab.command("roleml fetch"))
+        lab.run("roleml", "fetch", "1", "--broker", "lab/me.invitation")
 
         write_named_blocks(tmp_path, ROOT / "README.md")
-        signed = ["--broker", "lab/me.invitation", "--sign", "lab/keys/me.key"]
         assert "finished" in lab.run(
-            "roleml", "submit", "hello.yaml", "--set", "fleet.actors=laptop", *signed, "--watch"
+            "roleml", "submit", "hello.yaml", "--set", "fleet.actors=laptop", *SIGNED, "--watch"
         )
 
     (folder,) = [file.parent for file in tmp_path.glob("runs/*rl*/run.json")]
