@@ -7,9 +7,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from roleml.library.conductor.helpers import escaped
 from roleml.runs.folder import HUB_RECORD
 from roleml.runs.input_files import DATA_CHECKSUM
 from roleml.runs.run import Run
+from roleml.shared.collections.nested import value_at
 
 #: the keys in the details of a submitted run for its number, owner and sites, and for each site's checksum
 AT_HUB = "hub"
@@ -24,8 +26,10 @@ HELD_BACK = "held_back"
 FLEET_COUNTS = "fleet_counts"
 #: the key for the periods in which drawn sites of an open run were unavailable, as `[site, began, ended]`
 SITE_ABSENCES = "site_absences"
-#: Only local runs have the first setting, and the second has an effect only at a hub.
-_PLACE_DEPENDENT_KEYS = (DATA_CHECKSUM, "fleet")
+#: the key for those settings of a list's actors that a run at a hub does not store
+_OTHER_ACTOR_KEYS = "actors"
+#: Only local runs have the first two settings, and the third has an effect only at a hub.
+_PLACE_DEPENDENT_KEYS = (DATA_CHECKSUM, _OTHER_ACTOR_KEYS, "fleet")
 
 
 def place_of(run: Run | None) -> str:
@@ -67,13 +71,55 @@ def with_places(runs: Sequence[Run | None], settings: Sequence[Any]) -> list[Any
     places = list(map(place_of, runs))
     if len(set(places)) < 2 or not all(isinstance(config, Mapping) for config in settings):
         return list(settings)
-    placed = [{**config, "place": place} for config, place in zip(settings, places, strict=True)]
+    configs = map(_as_stored_at_hub, settings)
+    placed = [{**config, "place": place} for config, place in zip(configs, places, strict=True)]
     for key in _PLACE_DEPENDENT_KEYS:
         variants = {(config["place"], repr(config.get(key))) for config in placed}
         if len(variants) == 2:  # one value for each place
             for config in placed:
                 config.pop(key, None)
     return placed
+
+
+def _as_stored_at_hub(config: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the settings of a list of actors as those of a run configuration. Others stay as they are."""
+    profiles = config.get("profiles")
+    if not isinstance(profiles, list) or not any(value_at(profile, "roles") for profile in profiles):
+        return config
+    sections = sections_of_list(profiles)
+    sections["relationships"] = {profile["name"]: _members_in_full(profile) for profile in profiles}
+    other_keys = {
+        profile["name"]: {key: value for key, value in profile.items() if key not in ("name", *sections)}
+        for profile in profiles
+    }
+    experiment = {**(config.get("experiment") or {}), "commands": []}
+    return {**config, **sections, "experiment": experiment, _OTHER_ACTOR_KEYS: other_keys}
+
+
+def sections_of_list(profiles: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the sections of a run configuration with the names, roles and links of a list of actors."""
+
+    def by_actor(key: str) -> dict[str, Any]:
+        return {profile["name"]: profile[key] for profile in profiles if profile.get(key)}
+
+    return {
+        "profiles": [{"name": profile["name"]} for profile in profiles],
+        "roles": escaped(by_actor("roles")),  # a list has no templates
+        "relationship_links": by_actor("relationship_links"),
+    }
+
+
+def _members_in_full(profile: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the members of a listed actor's relationships as `actor/role`. A list may omit either part."""
+
+    def in_full(member: object) -> str:
+        actor, _, role = str(member).partition("/")
+        return f"{actor or profile['name']}/{role or 'actor'}"
+
+    return {
+        name: list(map(in_full, members if isinstance(members, list) else [members]))
+        for name, members in (profile.get("relationships") or {}).items()
+    }
 
 
 def sites_with_other_data(runs: Sequence[Run]) -> list[str]:

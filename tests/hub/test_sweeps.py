@@ -121,8 +121,9 @@ def test_six_runs_over_tls_survive_a_killed_submitter_and_a_restart_of_the_hub(e
     }
     code, text = run_program(tmp_path, "roleml", "compare", str(simulated), str(real), "--csv", "both.csv")
     assert code == 0, text
-    both = sorted((row["loss"], row["runs"]) for row in table(tmp_path / "both.csv"))
-    assert both == [("1.5", "3"), ("1.5", "3"), ("5.5", "3"), ("5.5", "3")]
+    both = {(row["x"], row["place"]): (row["loss"], row["runs"]) for row in table(tmp_path / "both.csv")}
+    losses = {"1": "1.5", "5": "5.5"}
+    assert both == {(x, place): (losses[x], "3") for x in losses for place in ("local", "hub")}
 
 
 @pytest.mark.long

@@ -69,7 +69,7 @@ def _opened_ledger(folder: Path) -> Iterator[SweepLedger]:
     is_new = not exists(folder)
     try:
         with locked(folder):
-            if any(AT_HUB not in run.details for run in runs_in(folder) if run.folder.parent == folder):
+            if _has_simulated_runs(folder):
                 raise CommandError(
                     f"{folder} has simulated runs, and real ones do not go with them; name another folder "
                     "with -o. 'roleml compare' takes both folders"
@@ -81,6 +81,14 @@ def _opened_ledger(folder: Path) -> Iterator[SweepLedger]:
         if is_new and not exists(folder / HUB_SWEEP):  # nothing was submitted
             with suppress(OSError):
                 folder.rmdir()
+
+
+def _has_simulated_runs(folder: Path) -> bool:
+    """Return True if a run in a sweep's folder was not made at a hub."""
+    runs = [run for run in runs_in(folder) if run.folder.parent == folder and AT_HUB not in run.details]
+    if exists(folder / HUB_SWEEP):  # a hub's run lacks that mark if it fails right at its start
+        return any(run.state == "complete" for run in runs)
+    return bool(runs)
 
 
 class _Sweep:

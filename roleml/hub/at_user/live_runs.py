@@ -18,8 +18,8 @@ from roleml.experiments.checks.result import result_problem
 from roleml.experiments.configs import CONDUCTOR
 from roleml.experiments.experiment import Experiment
 from roleml.hub.common.submission import KEYS_OF_RUN, OWN_KEYS, RECORDER, Study
-from roleml.library.conductor.helpers import escaped
 from roleml.runs.config_reader import class_of
+from roleml.runs.place import sections_of_list
 from roleml.shared.importing import as_class
 from roleml.shared.interfaces import Runnable
 from roleml.shared.units import some_of
@@ -63,11 +63,8 @@ def convert_for_hub(experiment: Experiment, say: Callable[[str], object]) -> Exp
     if not experiment.conducted:
         profiles = experiment.config["profiles"]
         shared |= without_empty({key: profiles[0].get(key) for key in _ONLY_SHARED})
-        config["profiles"] = [{"name": profile["name"]} for profile in profiles]
         config["relationships"] = _members_by_actor(experiment)
-        for key in ("roles", "relationship_links"):
-            config[key] = {profile["name"]: profile[key] for profile in profiles if profile.get(key)}
-        config["roles"] = escaped(config["roles"])  # a list has no templates
+        config |= sections_of_list(profiles)
     section["actor"] = shared
     return Experiment(experiment.path, config)
 

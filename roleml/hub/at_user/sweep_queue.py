@@ -59,6 +59,8 @@ class SweepQueue:
         self._unknown: set[str] = set()
         #: the numbers of the runs that were sent since the last look
         self._sent: dict[str, int] = {}
+        #: the numbers of this command's studies and surveys, by the keys of `Contents.first_runs`
+        self._first_numbers: dict[str, int] = {}
         self._shown_delay: object = None
 
     def find(self, digests: Collection[str]) -> dict[str, RunView]:
@@ -108,8 +110,17 @@ class SweepQueue:
         return numbers
 
     def queue_first_run(self, _: HubClient, submission: Submission) -> int:
-        """Queue a study or survey, and return its number. All runs that need an equal one share it."""
+        """Queue a study or survey, and return its number.
+
+        All runs that need an equal one share it. Only a later command repeats one that has failed: a training
+        may do without its study, and then is not comparable with one that has had it.
+        """
         key = _checksum_of_question(submission.study)
+        if key not in self._first_numbers:
+            self._first_numbers[key] = self._find_or_send_first_run(key, submission)
+        return self._first_numbers[key]
+
+    def _find_or_send_first_run(self, key: str, submission: Submission) -> int:
         first_runs = self._ledger.contents.first_runs
         digest = first_runs.get(key, "")
         earlier = self.find([digest]).get(digest) if digest else None

@@ -42,6 +42,7 @@ from roleml.runs.settings import SettingError, replaced, settings
 from roleml.runs.user_code import changed_modules, differing_modules
 from roleml.shared.limits import check_limit
 from roleml.shared.paths import exists
+from roleml.shared.printable import without_passwords
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation.sweep.search import random_combinations
@@ -385,8 +386,9 @@ def seed_label(seed: int, repetition: int) -> str:
 
 
 def describe_values(chosen: Mapping[str, Any], seed: str) -> list[str]:
-    """Return texts like "lr=0.1" for a run's settings and its seed."""
-    return [*(f"{name}={format_setting(value)}" for name, value in chosen.items()), f"seed={seed}"]
+    """Return texts like "lr=0.1" for a run's settings and its seed, without the passwords of URLs."""
+    texts = [without_passwords(f"{name}={format_setting(value)}") for name, value in chosen.items()]
+    return [*texts, f"seed={seed}"]
 
 
 def folder_name(chosen: Mapping[str, Any], seed: str) -> str:

@@ -11,12 +11,15 @@ import pytest
 
 from roleml.cli.main import main
 from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.sweep_ledger import SweepLedger
+from roleml.hub.at_user.sweep_queue import SweepQueue
 from roleml.hub.common.messages import HUB, OPEN
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.status_text import run_table
 from roleml.hub.common.submission import Submission
 from roleml.runs.lock import locked
 from roleml.runs.run import Run
+from roleml.shared.interruptions import StopSignals
 from tests.actors import wait_until
 from tests.hub.at_hub.test_role import Place, submission
 from tests.hub.test_sweeps import ROLES, write_app
@@ -288,6 +291,39 @@ def test_simulated_and_real_runs_never_share_a_folder(lab, capsys):
     assert "real has a sweep at a hub" in capsys.readouterr().err
     Run.begin(Path("simulated/x=5,seed=0"), modules={}).end()
     assert "simulated has simulated runs" in lab.sweep("--again", "-o", "simulated", code=2)
+
+
+def test_a_run_that_fails_before_the_hub_has_marked_it_is_not_taken_for_a_simulation(lab):
+    lab.while_waiting = lambda: lab.end_oldest("failed")
+    lab.sweep(code=1)
+    run = Run.read(FOLDER / "seed=0")
+    del run.details["hub"]
+    run.save()
+    lab.while_waiting = lab.end_oldest
+    lab.sweep()
+    assert lab.tables[-1] == [2]
+
+
+def test_only_a_later_command_repeats_a_study_that_has_failed(lab, empty_folder):
+    client = lab.place.alice
+
+    def new_command():
+        return SweepQueue(client, SweepLedger(empty_folder), print, StopSignals())
+
+    queue = new_command()
+    assert queue.queue_first_run(client, submission()) == 1
+    lab.end_oldest("failed")
+    assert queue.queue_first_run(client, submission()) == 1
+    assert [new_command().queue_first_run(client, submission()) for _ in range(2)] == [2, 2]
+
+
+def test_a_swept_password_is_in_no_listing_and_no_name_and_others_see_no_values(lab):
+    lab.sweep("--set", "x=postgres://me:hunter2@db/a")
+    (run,) = lab.place.alice.overview().runs
+    assert run.values == "x=postgres://me:...@db/a, seed=0"
+    assert x_of(lab.studies[1]) == "postgres://me:hunter2@db/a"
+    assert "hunter2" not in f"{list(FOLDER.iterdir())}{(FOLDER / 'hub-sweep.json').read_text()}"
+    assert lab.place.bob.overview().runs == []
 
 
 def test_a_damaged_or_later_ledger_is_kept(lab):
