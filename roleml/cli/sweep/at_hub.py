@@ -226,7 +226,8 @@ class _Sweep:
 
     def _pack(self, due: Sequence[HubPlan], *, repeats_all: bool) -> bool:
         """Store the submissions of all due runs before any is sent. Return False if a study fails."""
-        if repeats_all:  # the sites' data may have changed
+        contents = self._ledger.contents
+        if repeats_all and not contents.is_preparing_repetition:  # the sites' data may have changed
             self._forget_ended_first_runs()
         packed = {}
         with _each_message_once(self._say) as say:
@@ -254,7 +255,8 @@ class _Sweep:
         if replaced and (stopped := self._queue.stop(replaced)):
             self._say(f"--again has stopped {counted(len(stopped), 'unfinished run')} of this sweep")
         self._entries.update(packed)
-        self._ledger.contents.is_repetition = self._arguments.again
+        contents.is_repetition = self._arguments.again
+        contents.is_preparing_repetition = False
         self._ledger.save()
         return True
 
@@ -267,11 +269,15 @@ class _Sweep:
         return plan, notes, prepare_draft(draft, notes, self._arguments.study, self._queue.queue_first_run)
 
     def _forget_ended_first_runs(self) -> None:
+        """Let a repetition have new studies. If it is interrupted, the same command keeps those."""
+        self._ledger.contents.is_preparing_repetition = True
         first_runs = self._ledger.contents.first_runs
         views = self._queue.find(list(first_runs.values()))
         open_digests = {digest for digest, view in views.items() if view.state in OPEN}
         for key in [key for key, digest in first_runs.items() if digest not in open_digests]:
             del first_runs[key]
+        if first_runs:  # otherwise, the next study saves the ledger
+            self._ledger.save()
 
     def _collect(self) -> None:
         """Queue and download the pending runs, and print a line for each."""

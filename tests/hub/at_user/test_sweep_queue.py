@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from roleml.cli.hub.submit import prepare_draft
 from roleml.cli.main import main
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.sweep_ledger import SweepLedger
@@ -315,6 +316,24 @@ def test_only_a_later_command_repeats_a_study_that_has_failed(lab, empty_folder)
     lab.end_oldest("failed")
     assert queue.queue_first_run(client, submission()) == 1
     assert [new_command().queue_first_run(client, submission()) for _ in range(2)] == [2, 2]
+
+
+def test_again_has_one_new_study_even_if_that_ends_while_the_submitter_is_away(lab, monkeypatch):
+    def prepare_with_study(draft, notes, study, queue_first_run):
+        def complete(client):
+            number = queue_first_run(client, submission())
+            client.wait(number, lambda view: view.state not in OPEN, 0)
+            return prepare_draft(draft, notes, study)(client)
+
+        return complete
+
+    monkeypatch.setattr("roleml.cli.sweep.at_hub.prepare_draft", prepare_with_study)
+    lab.sweep()
+    lab.killed_sweep("--again")
+    lab.end_oldest()
+    lab.sweep("--again")
+    lab.sweep("--again")
+    assert [run.name for run in lab.place.alice.overview().runs] == ["study", "app"] * 3
 
 
 def test_a_swept_password_is_in_no_listing_and_no_name_and_others_see_no_values(lab):
