@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 from roleml.cli.hub.submit import prepare_draft
 from roleml.cli.observer import stop_signals
 from roleml.cli.sweep.hub_plan import HubPlan
+from roleml.experiments.short_form.choices.options import FEDERATED
 from roleml.hub.at_user.client import HubClient, connect
 from roleml.hub.at_user.sent_code import describe_sent
 from roleml.hub.at_user.shown_notes import ShownNotes
@@ -22,13 +23,14 @@ from roleml.hub.common.login import user_login
 from roleml.hub.common.messages import OPEN
 from roleml.hub.common.status_text import state_and_refusals
 from roleml.hub.common.submission import Submission
-from roleml.runs.compare.differences import differences, relevant_settings
+from roleml.runs.compare.differences import canonical_json, differences, relevant_settings
 from roleml.runs.finding import runs_in
 from roleml.runs.folder import HUB_SWEEP, LOG
 from roleml.runs.json_values import plain
 from roleml.runs.lock import locked
 from roleml.runs.place import AT_HUB
 from roleml.runs.user_code import present_modules
+from roleml.shared.collections.nested import value_at
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.paths import exists
 from roleml.shared.printable import printable, shortened, without_passwords
@@ -248,10 +250,17 @@ class _Sweep:
                     checksums_of({path: study.files[sent] for path, sent in study.used.items()}),
                     plan.draft.is_strict,
                     notes.for_hub(),
+                    sorted(submission.weights),
                 )
-        kept = [entry for name, entry in self._pending().items() if name not in packed]
+        pending = self._pending()
+        kept = [
+            self._entries[name]
+            for name, plan in self._plans.items()
+            if name not in packed and (name in pending or plan.run.done)
+        ]
         _require_one_version([*kept, *packed.values()])
-        replaced = [entry.digest for name, entry in self._pending().items() if name in packed]
+        _require_one_start([*kept, *packed.values()])
+        replaced = [entry.digest for name, entry in pending.items() if name in packed]
         if replaced and (stopped := self._queue.stop(replaced)):
             self._say(f"--again has stopped {counted(len(stopped), 'unfinished run')} of this sweep")
         self._entries.update(packed)
@@ -304,6 +313,15 @@ def _require_one_version(entries: Sequence[Entry]) -> None:
         for path, checksum in entry.code.items():
             if seen.setdefault(path, checksum) != checksum:
                 raise CommandError(f"{path} was edited while the runs were packed; repeat the command")
+
+
+def _require_one_start(entries: Sequence[Entry]) -> None:
+    """Raise CommandError if runs with the same `start_from` have got different weights."""
+    seen: dict[str, list[str]] = {}
+    for entry in entries:
+        start = value_at(entry.config, FEDERATED, "start_from")
+        if start and entry.weights and seen.setdefault(canonical_json(start), entry.weights) != entry.weights:
+            raise CommandError(f"the model in 'start_from' has changed since the sweep began; {_ADVICE}")
 
 
 @contextmanager

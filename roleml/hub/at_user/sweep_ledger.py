@@ -42,6 +42,8 @@ class Entry:
     is_strict: bool = True
     #: see `ShownNotes.for_hub`
     notes: list[str] = field(default_factory=list)
+    #: the names of the files of weights that were sent, which are checksums of their contents
+    weights: list[str] = field(default_factory=list)
     #: True once the run has ended, and its folder has all that the hub had of it
     is_collected: bool = False
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+import roleml
 from roleml.cli.hub.submit import prepare_draft
 from roleml.cli.main import main
 from roleml.hub.at_user.client import HubClient
@@ -363,6 +364,20 @@ def test_a_training_gets_its_options_and_seeds(lab):
     ]
     assert sent == [(0.1, 3, 2), (0.3, 3, 2), (0.1, 4, 2), (0.3, 4, 2)]
     assert "4 of 4 runs are complete already" in lab.sweep(*words, file="train.yaml")
+
+
+def test_a_sweep_is_not_extended_after_the_model_in_start_from_has_changed(lab):
+    def train(seed):
+        roleml.train("mlp", "digits", clients=2, rounds=1, seed=seed, output="start", quiet=True)
+
+    train(seed=0)
+    write(Path("train.yaml"), {"federated": {**TRAINING, "start_from": "start"}})
+    lab.sweep("--set", "lr=0.1,0.2", file="train.yaml")
+    train(seed=1)
+    words = ("--set", "lr=0.1,0.3")
+    assert "the model in 'start_from' has changed" in lab.sweep(*words, file="train.yaml", code=2)
+    lab.sweep(*words, "--again", file="train.yaml")
+    assert lab.tables == [[1, 2], [3, 4]]
 
 
 def test_each_run_draws_its_own_seeds_and_the_same_command_still_finds_it(lab):
