@@ -82,7 +82,7 @@ def with_places(runs: Sequence[Run | None], settings: Sequence[Any]) -> list[Any
 
 
 def _as_stored_at_hub(config: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the settings of a list of actors as those of a run configuration. Others stay as they are."""
+    """Return the settings of a list of actors in the layout that a hub stores. Others stay as they are."""
     profiles = config.get("profiles")
     if not isinstance(profiles, list) or not any(value_at(profile, "roles") for profile in profiles):
         return config

@@ -60,7 +60,7 @@ class Contents:
     first_runs: dict[str, str] = field(default_factory=dict)
     #: True if the last runs were submitted with `--again`
     is_repetition: bool = False
-    #: True if `first_runs` are those of a command with `--again` that has not packed its runs yet
+    #: True if `first_runs` belong to a command with `--again` that has not packed its runs yet
     is_preparing_repetition: bool = False
 
 

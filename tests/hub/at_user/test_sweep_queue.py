@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-import roleml
 from roleml.cli.hub.submit import prepare_draft
 from roleml.cli.main import main
+from roleml.federated import train
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.sweep_ledger import SweepLedger
 from roleml.hub.at_user.sweep_queue import SweepQueue
@@ -367,13 +367,13 @@ def test_a_training_gets_its_options_and_seeds(lab):
 
 
 def test_a_sweep_is_not_extended_after_the_model_in_start_from_has_changed(lab):
-    def train(seed):
-        roleml.train("mlp", "digits", clients=2, rounds=1, seed=seed, output="start", quiet=True)
+    def train_start(seed):
+        train("mlp", "digits", clients=2, rounds=1, seed=seed, output="start", quiet=True)
 
-    train(seed=0)
+    train_start(seed=0)
     write(Path("train.yaml"), {"federated": {**TRAINING, "start_from": "start"}})
     lab.sweep("--set", "lr=0.1,0.2", file="train.yaml")
-    train(seed=1)
+    train_start(seed=1)
     words = ("--set", "lr=0.1,0.3")
     assert "the model in 'start_from' has changed" in lab.sweep(*words, file="train.yaml", code=2)
     lab.sweep(*words, "--again", file="train.yaml")
