@@ -81,6 +81,8 @@ def test_a_sweep_has_the_values_of_a_site_and_submits_nothing_when_it_is_repeate
         rows = table(world.folder / "table.csv")
         assert [float(row["loss"]) for row in rows] == [1, 2]
     assert [run.values for run in world.client().overview().runs] == ["x=1, seed=0", "x=2, seed=0"]
+    commands = [json.loads(file.read_text())["command"] for file in world.folder.glob("runs/*/x=*/run.json")]
+    assert ["sweep app.yaml" in command for command in commands] == [True, True]
 
 
 @pytest.mark.long
@@ -121,8 +123,9 @@ def test_six_runs_over_tls_survive_a_killed_submitter_and_a_restart_of_the_hub(e
     }
     code, text = run_program(tmp_path, "roleml", "compare", str(simulated), str(real), "--csv", "both.csv")
     assert code == 0, text
-    both = sorted((row["loss"], row["runs"]) for row in table(tmp_path / "both.csv"))
-    assert both == [("1.5", "3"), ("1.5", "3"), ("5.5", "3"), ("5.5", "3")]
+    both = {(row["x"], row["place"]): (row["loss"], row["runs"]) for row in table(tmp_path / "both.csv")}
+    losses = {"1": "1.5", "5": "5.5"}
+    assert both == {(x, place): (losses[x], "3") for x in losses for place in ("local", "hub")}
 
 
 @pytest.mark.long

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 from roleml.cli.hub.submit import prepare_draft
 from roleml.cli.observer import stop_signals
 from roleml.cli.sweep.hub_plan import HubPlan
+from roleml.experiments.short_form.choices.options import FEDERATED
 from roleml.hub.at_user.client import HubClient, connect
 from roleml.hub.at_user.sent_code import describe_sent
 from roleml.hub.at_user.shown_notes import ShownNotes
@@ -22,13 +23,14 @@ from roleml.hub.common.login import user_login
 from roleml.hub.common.messages import OPEN
 from roleml.hub.common.status_text import state_and_refusals
 from roleml.hub.common.submission import Submission
-from roleml.runs.compare.differences import differences, relevant_settings
+from roleml.runs.compare.differences import canonical_json, differences, relevant_settings
 from roleml.runs.finding import runs_in
 from roleml.runs.folder import HUB_SWEEP, LOG
 from roleml.runs.json_values import plain
 from roleml.runs.lock import locked
 from roleml.runs.place import AT_HUB
 from roleml.runs.user_code import present_modules
+from roleml.shared.collections.nested import value_at
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.paths import exists
 from roleml.shared.printable import printable, shortened, without_passwords
@@ -69,7 +71,7 @@ def _opened_ledger(folder: Path) -> Iterator[SweepLedger]:
     is_new = not exists(folder)
     try:
         with locked(folder):
-            if any(AT_HUB not in run.details for run in runs_in(folder) if run.folder.parent == folder):
+            if _has_simulated_runs(folder):
                 raise CommandError(
                     f"{folder} has simulated runs, and real ones do not go with them; name another folder "
                     "with -o. 'roleml compare' takes both folders"
@@ -81,6 +83,14 @@ def _opened_ledger(folder: Path) -> Iterator[SweepLedger]:
         if is_new and not exists(folder / HUB_SWEEP):  # nothing was submitted
             with suppress(OSError):
                 folder.rmdir()
+
+
+def _has_simulated_runs(folder: Path) -> bool:
+    """Return True if a run in a sweep's folder was not made at a hub."""
+    runs = [run for run in runs_in(folder) if run.folder.parent == folder and AT_HUB not in run.details]
+    if exists(folder / HUB_SWEEP):  # a hub's run lacks that mark if it fails right at its start
+        return any(run.state == "complete" for run in runs)
+    return bool(runs)
 
 
 class _Sweep:
@@ -218,7 +228,8 @@ class _Sweep:
 
     def _pack(self, due: Sequence[HubPlan], *, repeats_all: bool) -> bool:
         """Store the submissions of all due runs before any is sent. Return False if a study fails."""
-        if repeats_all:  # the sites' data may have changed
+        contents = self._ledger.contents
+        if repeats_all and not contents.is_preparing_repetition:  # the sites' data may have changed
             self._forget_ended_first_runs()
         packed = {}
         with _each_message_once(self._say) as say:
@@ -239,14 +250,23 @@ class _Sweep:
                     checksums_of({path: study.files[sent] for path, sent in study.used.items()}),
                     plan.draft.is_strict,
                     notes.for_hub(),
+                    sorted(submission.weights),
+                    submission.origin,
                 )
-        kept = [entry for name, entry in self._pending().items() if name not in packed]
+        pending = self._pending()
+        kept = [
+            self._entries[name]
+            for name, plan in self._plans.items()
+            if name not in packed and (name in pending or plan.run.done)
+        ]
         _require_one_version([*kept, *packed.values()])
-        replaced = [entry.digest for name, entry in self._pending().items() if name in packed]
+        _require_one_start([*kept, *packed.values()])
+        replaced = [entry.digest for name, entry in pending.items() if name in packed]
         if replaced and (stopped := self._queue.stop(replaced)):
             self._say(f"--again has stopped {counted(len(stopped), 'unfinished run')} of this sweep")
         self._entries.update(packed)
-        self._ledger.contents.is_repetition = self._arguments.again
+        contents.is_repetition = self._arguments.again
+        contents.is_preparing_repetition = False
         self._ledger.save()
         return True
 
@@ -259,11 +279,15 @@ class _Sweep:
         return plan, notes, prepare_draft(draft, notes, self._arguments.study, self._queue.queue_first_run)
 
     def _forget_ended_first_runs(self) -> None:
+        """Let a repetition have new studies. If it is interrupted, the same command keeps those."""
+        self._ledger.contents.is_preparing_repetition = True
         first_runs = self._ledger.contents.first_runs
         views = self._queue.find(list(first_runs.values()))
         open_digests = {digest for digest, view in views.items() if view.state in OPEN}
         for key in [key for key, digest in first_runs.items() if digest not in open_digests]:
             del first_runs[key]
+        if first_runs:  # otherwise, the next study saves the ledger
+            self._ledger.save()
 
     def _collect(self) -> None:
         """Queue and download the pending runs, and print a line for each."""
@@ -290,6 +314,15 @@ def _require_one_version(entries: Sequence[Entry]) -> None:
         for path, checksum in entry.code.items():
             if seen.setdefault(path, checksum) != checksum:
                 raise CommandError(f"{path} was edited while the runs were packed; repeat the command")
+
+
+def _require_one_start(entries: Sequence[Entry]) -> None:
+    """Raise CommandError if runs with the same `start_from` have got different weights."""
+    seen: dict[str, list[str]] = {}
+    for entry in entries:
+        start = value_at(entry.config, FEDERATED, "start_from")
+        if start and entry.weights and seen.setdefault(canonical_json(start), entry.weights) != entry.weights:
+            raise CommandError(f"the model in 'start_from' has changed since the sweep began; {_ADVICE}")
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.hub.common.formats import FORMAT, checked_content
-from roleml.hub.common.messages import from_mapping
+from roleml.hub.common.messages import Origin, from_mapping
 from roleml.hub.common.submission import Submission
 from roleml.runs.folder import HUB_SWEEP
 from roleml.shared.files_in_use import delete_file
@@ -42,6 +42,10 @@ class Entry:
     is_strict: bool = True
     #: see `ShownNotes.for_hub`
     notes: list[str] = field(default_factory=list)
+    #: the names of the files of weights that were sent, which are checksums of their contents
+    weights: list[str] = field(default_factory=list)
+    #: see `Submission.origin`, which the stored submission lacks
+    origin: Origin | None = None
     #: True once the run has ended, and its folder has all that the hub had of it
     is_collected: bool = False
 
@@ -58,6 +62,8 @@ class Contents:
     first_runs: dict[str, str] = field(default_factory=dict)
     #: True if the last runs were submitted with `--again`
     is_repetition: bool = False
+    #: True if `first_runs` belong to a command with `--again` that has not packed its runs yet
+    is_preparing_repetition: bool = False
 
 
 def checksums_of(files: Mapping[str, bytes]) -> dict[str, str]:

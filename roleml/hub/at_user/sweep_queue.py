@@ -59,6 +59,8 @@ class SweepQueue:
         self._unknown: set[str] = set()
         #: the numbers of the runs that were sent since the last look
         self._sent: dict[str, int] = {}
+        #: the numbers of this command's studies and surveys, by the keys of `Contents.first_runs`
+        self._first_numbers: dict[str, int] = {}
         self._shown_delay: object = None
 
     def find(self, digests: Collection[str]) -> dict[str, RunView]:
@@ -108,8 +110,17 @@ class SweepQueue:
         return numbers
 
     def queue_first_run(self, _: HubClient, submission: Submission) -> int:
-        """Queue a study or survey, and return its number. All runs that need an equal one share it."""
+        """Queue a study or survey, and return its number.
+
+        All runs that need an equal one share it. Only a later command repeats one that has failed: a training
+        may do without its study, and then is not comparable with one that has had it.
+        """
         key = _checksum_of_question(submission.study)
+        if key not in self._first_numbers:
+            self._first_numbers[key] = self._find_or_send_first_run(key, submission)
+        return self._first_numbers[key]
+
+    def _find_or_send_first_run(self, key: str, submission: Submission) -> int:
         first_runs = self._ledger.contents.first_runs
         digest = first_runs.get(key, "")
         earlier = self.find([digest]).get(digest) if digest else None
@@ -119,7 +130,7 @@ class SweepQueue:
             digest = first_runs[key] = submission.digest
             self._ledger.store(submission)
             self._ledger.save()
-        return self._patiently(partial(self._send, Entry(digest)))
+        return self._patiently(partial(self._send, Entry(digest, origin=submission.origin)))
 
     def collect(self, entries: Mapping[str, Entry]) -> Iterator[tuple[str, RunView]]:
         """Queue the runs that the hub lacks. Yield the name and state of each run once it is downloaded."""
@@ -160,7 +171,7 @@ class SweepQueue:
 
     def _send(self, entry: Entry) -> int:
         """Submit a stored run, and return its number. Sending it again does no harm."""
-        submission = self._ledger.load(entry.digest)
+        submission = replace(self._ledger.load(entry.digest), origin=entry.origin)
         number = None
         while number is None:
             # After Ctrl-C, the user needs the number to stop the run.

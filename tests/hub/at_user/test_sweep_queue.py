@@ -9,14 +9,19 @@ from pathlib import Path
 
 import pytest
 
+from roleml.cli.hub.submit import prepare_draft
 from roleml.cli.main import main
+from roleml.federated import train
 from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.sweep_ledger import SweepLedger
+from roleml.hub.at_user.sweep_queue import SweepQueue
 from roleml.hub.common.messages import HUB, OPEN
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.status_text import run_table
 from roleml.hub.common.submission import Submission
 from roleml.runs.lock import locked
 from roleml.runs.run import Run
+from roleml.shared.interruptions import StopSignals
 from tests.actors import wait_until
 from tests.hub.at_hub.test_role import Place, submission
 from tests.hub.test_sweeps import ROLES, write_app
@@ -290,6 +295,57 @@ def test_simulated_and_real_runs_never_share_a_folder(lab, capsys):
     assert "simulated has simulated runs" in lab.sweep("--again", "-o", "simulated", code=2)
 
 
+def test_a_run_that_fails_before_the_hub_has_marked_it_is_not_taken_for_a_simulation(lab):
+    lab.while_waiting = lambda: lab.end_oldest("failed")
+    lab.sweep(code=1)
+    run = Run.read(FOLDER / "seed=0")
+    del run.details["hub"]
+    run.save()
+    lab.while_waiting = lab.end_oldest
+    lab.sweep()
+    assert lab.tables[-1] == [2]
+
+
+def test_only_a_later_command_repeats_a_study_that_has_failed(lab, empty_folder):
+    client = lab.place.alice
+
+    def new_command():
+        return SweepQueue(client, SweepLedger(empty_folder), print, StopSignals())
+
+    queue = new_command()
+    assert queue.queue_first_run(client, submission()) == 1
+    lab.end_oldest("failed")
+    assert queue.queue_first_run(client, submission()) == 1
+    assert [new_command().queue_first_run(client, submission()) for _ in range(2)] == [2, 2]
+
+
+def test_again_has_one_new_study_even_if_that_ends_while_the_submitter_is_away(lab, monkeypatch):
+    def prepare_with_study(draft, notes, study, queue_first_run):
+        def complete(client):
+            number = queue_first_run(client, submission())
+            client.wait(number, lambda view: view.state not in OPEN, 0)
+            return prepare_draft(draft, notes, study)(client)
+
+        return complete
+
+    monkeypatch.setattr("roleml.cli.sweep.at_hub.prepare_draft", prepare_with_study)
+    lab.sweep()
+    lab.killed_sweep("--again")
+    lab.end_oldest()
+    lab.sweep("--again")
+    lab.sweep("--again")
+    assert [run.name for run in lab.place.alice.overview().runs] == ["study", "app"] * 3
+
+
+def test_a_swept_password_is_in_no_listing_and_no_name_and_others_see_no_values(lab):
+    lab.sweep("--set", "x=postgres://me:hunter2@db/a")
+    (run,) = lab.place.alice.overview().runs
+    assert run.values == "x=postgres://me:...@db/a, seed=0"
+    assert x_of(lab.studies[1]) == "postgres://me:hunter2@db/a"
+    assert "hunter2" not in f"{list(FOLDER.iterdir())}{(FOLDER / 'hub-sweep.json').read_text()}"
+    assert lab.place.bob.overview().runs == []
+
+
 def test_a_damaged_or_later_ledger_is_kept(lab):
     lab.killed_sweep()
     for content, error in (("{", "is damaged"), (json.dumps({"format": 2}), "has format 2")):
@@ -308,6 +364,20 @@ def test_a_training_gets_its_options_and_seeds(lab):
     ]
     assert sent == [(0.1, 3, 2), (0.3, 3, 2), (0.1, 4, 2), (0.3, 4, 2)]
     assert "4 of 4 runs are complete already" in lab.sweep(*words, file="train.yaml")
+
+
+def test_a_sweep_is_not_extended_after_the_model_in_start_from_has_changed(lab):
+    def train_start(seed):
+        train("mlp", "digits", clients=2, rounds=1, seed=seed, output="start", quiet=True)
+
+    train_start(seed=0)
+    write(Path("train.yaml"), {"federated": {**TRAINING, "start_from": "start"}})
+    lab.sweep("--set", "lr=0.1,0.2", file="train.yaml")
+    train_start(seed=1)
+    words = ("--set", "lr=0.1,0.3")
+    assert "the model in 'start_from' has changed" in lab.sweep(*words, file="train.yaml", code=2)
+    lab.sweep(*words, "--again", file="train.yaml")
+    assert lab.tables == [[1, 2], [3, 4]]
 
 
 def test_each_run_draws_its_own_seeds_and_the_same_command_still_finds_it(lab):
