@@ -27,7 +27,7 @@ BURST_BYTES = 1_000_000
 BYTES_PER_S = 20_000
 #: Each line counts so many further bytes, for its time and its actor.
 LINE_BYTES = 100
-#: Of the lines beyond the limits, so many last ones are kept, since they may explain a crash.
+#: The number of last lines that are kept beyond the limits, since they may explain a crash.
 LAST_LINES = 50
 _TRACEBACK = "Traceback "
 _FATAL_ERROR = ("Fatal Python error", "Windows fatal exception")
