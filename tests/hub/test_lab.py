@@ -146,10 +146,12 @@ def test_a_flood_is_cut_and_a_segmentation_fault_shows_the_last_words_and_its_li
 
 @pytest.mark.long
 def test_a_killed_task_has_its_site_and_cause_and_no_name_of_a_queue(world):
-    submitter, _ = submit(world, "die")
+    submitter, number = submit(world, "die")
     assert submitter.end() == 1
     assert "the process of w1 on pi1 died (SIGKILL, usually because memory ran out)" in submitter.text
-    assert "@dead" not in submitter.text
+    for text in (submitter.text, run_command(world, "logs", number)):
+        assert "w1/worker.die was dead-lettered: actor w1 died" in text
+        assert ".@" not in text
 
 
 @pytest.mark.long

@@ -117,6 +117,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.setattr(ending, "closings_of", lambda _, actors: dict.fromkeys(actors, Closing([])))
     monkeypatch.setattr(server, "logged_warnings", Mock(texts=list))
     monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.setattr(process, "send_output_to_supervisor", lambda: None)
     return machine
 
 
