@@ -48,7 +48,8 @@ def python_output_of(page: Path) -> list[str]:
 
 
 def _with_content(lines: Iterable[str]) -> list[str]:
-    return [line for line in lines if line.strip() not in ("", "...")]
+    """Return the lines without blank ones, omissions, and what the reader types at the Conductor's prompt."""
+    return [line for line in lines if line.strip() not in ("", "...") and not line.startswith("RoleML> ")]
 
 
 def is_same_line(shown: str, real: str) -> bool:

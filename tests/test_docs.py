@@ -126,6 +126,7 @@ OF_OTHERS = {
     "SelectorIOServicesAdapter",
     "AUC",
     "ClientApp",
+    "CrossEntropyLoss",
     "DataLoader",
     "DistributedSampler",
     "GradScaler",
