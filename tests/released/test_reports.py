@@ -59,6 +59,39 @@ NOT_COMPARED = re.compile(
 COUNTS = re.compile(r"<li><b>\d+</b>train_samples</li>|coordinator clients\.\w+\.count was always \d+\.")
 #: the outages on a timeline. For an open run, 1.1.0 showed the rests of its sites as outages
 OUTAGES = re.compile(r'<path class="phase phase-offline".*?</path>')
+#: the script's checksum, the data for tooltips, the room for labels, the geometry of the diagram, unmeasured
+#: times on the timeline, and the calls of the hub's own roles
+LAYOUT = re.compile(
+    r"'sha256-[^']*'| data-(values|range)=\"[^\"]*\"|--label:\d+ch|<svg class=\"architecture\"[^>]*>"
+    r'|<(rect x|text x|text class="bytes" x|path d)=[^>]*>|<path class="phase phase-not-measured"[^>]*>'
+    r"|<tr><td>[^<]* <small>(facts|close)</small>.*?</tr>|<li>((?!<li>).)*hub-(journal|clerk).*?</li>"
+)
+CHART = re.compile(r'<figure class="chart">.*?</figure>')
+TICKS = re.compile(r'<path class="grid"[^>]*>|<span class="top".*?</span>')
+#: the table of actors, their logs, their number, and the card of the Conductor
+ACTORS = re.compile(
+    r'<section class="part" id="actors">.*?</section>|<div class="part" popover.*?</ol>'
+    r"|<span>\d+ actors</span>|<div><h3>conductor</h3>.*?</div>",
+    re.DOTALL,
+)
+
+
+def without_corrections(today: str, before: str) -> list[str]:
+    """Remove from today's report and from a release's the parts in which 1.5.0 and its predecessors erred.
+
+    They drew axes with one label, had no last value for several actors, showed outdated figures of actors,
+    and counted the hub's own roles.
+    """
+    for new, old in zip(CHART.findall(today), CHART.findall(before), strict=False):
+        comparable = new if "<output>" in old else re.sub("<output>.*?</output>", "", new)
+        if old.count('class="top"') < 2:
+            comparable = TICKS.sub("", comparable)
+            before = before.replace(old, TICKS.sub("", old))
+        today = today.replace(new, comparable)
+    texts = [LAYOUT.sub("", today), LAYOUT.sub("", before)]
+    if "There is no report of" in today or "<th>site</th>" in today:
+        return [ACTORS.sub("", each) for each in texts]
+    return texts
 
 
 def without_counts(text: str) -> str:
@@ -100,7 +133,7 @@ def test_the_stored_runs_show_the_same_numbers_as_before(package_of, tmp_path: P
     assert score in numbers_in(before[f"report of {run}"])
     assert today.keys() == before.keys()
     for name, text in before.items():
-        texts = [today[name], without_counts(text)]
+        texts = without_corrections(today[name], without_counts(text))
         if "A site is idle while its row is empty" in today[name]:
             texts = [OUTAGES.sub("", each) for each in texts]
         assert numbers_in(texts[0]) == numbers_in(texts[1]), name

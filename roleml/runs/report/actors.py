@@ -17,7 +17,7 @@ MOST_ACTORS = 200
 
 def actor_count(run: Run) -> int:
     """Return the number of a run's actors. A large simulation has not asked all of them for a report."""
-    if run.sites:
+    if run.sites and run.actors:
         return len(run.actor_names)
     return max(run.actor_count, len(run.actor_names))
 
@@ -46,7 +46,7 @@ def actors_html(run: Run, *, has_ended: bool) -> str:
             f"Shown: {len(shown)} of {actor_count(run)} actors, those with failures and those that sent most."
         )
     elif actor_count(run) > len(shown) and not is_open_run:
-        remarks.append(f"Shown: the {len(shown)} of {actor_count(run)} actors that gave a report.")
+        remarks.append(f"Shown: {len(shown)} of {actor_count(run)} actors. The others gave no report.")
     if is_open_run:
         remarks.append("These actors run at the hub. Each site of an open run is an actor without a report.")
     if not has_ended:
