@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import importlib.metadata
 import json
 import platform
@@ -113,6 +114,11 @@ def test_prints_arrive_while_a_run_goes_on_and_a_stopped_run_has_its_files_and_o
     assert (run.code["commit"], run.code["changed"]) == (commit, False)
     assert run.command.startswith("roleml submit project/app.yaml --sign keys/alice.key --watch --broker ")
     assert PASSWORD not in run.command
+    report = (folder / "report.html").read_text(encoding="utf-8")
+    assert f"<dt>command</dt><dd>{html.escape(run.command)}</dd>" in report
+    rows = [re.sub("<.*?>", " ", row).split()[:2] for row in re.findall("<tr>(.*?)</tr>", report)]
+    assert all(row in rows for row in (["actor", "site"], ["center", "hub"], ["w1", "pi1"]))
+    assert "hub-journal" not in report
     versions = run.details["machine_versions"]
     assert versions.keys() == {"hub", "pi1"}
     assert versions["pi1"]["pyyaml"] == importlib.metadata.version("PyYAML")

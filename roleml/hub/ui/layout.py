@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from html import escape
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 from roleml.runs.pages.charts import tiles
 from roleml.runs.pages.frame import html_document, live_part
@@ -119,7 +119,7 @@ def ended_runs_section(run_filter: RunFilter, all_states: list[str], rows: list[
 def folded_row(key: str, title: str, state: str, facts: str, content: str) -> str:
     """Return the HTML of one line, which opens to show the HTML `content`. For `key`, see `folded`."""
     return (
-        f'<details class="run" id="{quote(key)}"><summary><b>{escape(title)}</b>{state_badge(state)}'
+        f'<details class="run" id="{escape(key)}"><summary><b>{escape(title)}</b>{state_badge(state)}'
         f'<span class="faint">{escape(facts)}</span></summary>{content}</details>'
     )
 

@@ -154,7 +154,7 @@ class HubPageServer(_Server):
         view = self.client.view(number)
         folder = Path(self._folder.name, f"run {number}")
         is_open = view.state in OPEN
-        live = is_open or bool(view.waiting)  # the machines of an ended run may still be stopping
+        live = is_open or bool(view.waiting or view.sending)  # after the end, machines stop and send output
         with self._lock, locked(folder) if is_open else nullcontext():  # the lock marks the copy as running
             if number not in self._copies:
                 self._copies[number] = RunCopy(self.client, number, folder, REPORTED), Reader(folder)

@@ -34,6 +34,7 @@ from roleml.runs.run import Run as RunMetadata
 from roleml.runs.run import may_have_old_losses
 from roleml.runs.score_cache import stamp_of
 from roleml.runs.statistics.result import Statistics
+from roleml.shared.collections.nested import mapping_at
 from roleml.shared.paths import exists
 from roleml.shared.units import duration
 from roleml.shared.usage import CommandError
@@ -130,8 +131,7 @@ class Run:
     def sites(self) -> Mapping[str, str]:
         """The site of each actor that has not run at the hub. It is empty for a local or an open run."""
         details = self.description.details if self.description else {}
-        sites: Mapping[str, str] = details.get(AT_HUB, {}).get("devices", {})
-        return sites
+        return mapping_at(details, AT_HUB, "devices")
 
     @cached_property
     def own_reports(self) -> Mapping[str, Mapping[str, Any]]:

@@ -68,7 +68,7 @@ def summary(run: Run, result: Result, status: Status) -> str:
         facts.append(f"{size(sent_bytes)} through the broker")
     parts = [
         f'<div class="title"><h1>{text(run.folder.absolute().name)}</h1>',
-        f'<span class="state {state}">{state}</span></div>',
+        f'<span class="state {text(state)}">{text(state)}</span></div>',
         f'<p class="faint about">{"".join(f"<span>{text(fact)}</span> " for fact in facts if fact)}</p>',
     ]
     subject = (f"<dt>{name}</dt><dd>{text(line)}</dd>" for name, line in subject_of(run.description).items())

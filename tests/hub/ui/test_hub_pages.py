@@ -122,3 +122,15 @@ def test_ended_runs_are_dated_lines_that_can_be_filtered(run_filter: RunFilter, 
 def test_the_page_of_a_run_has_the_filter_for_its_queues() -> None:
     assert "@(1f|2e)" in run_banner(RunView(7, "alice", "study", "running", queue_filter="@(1f|2e)"))
     assert "RabbitMQ" not in run_banner(RunView(7, "alice", "study", "finished"))
+
+
+def test_a_problem_with_an_undecodable_name_does_not_break_the_overview() -> None:
+    page = overview_page(Overview("alice", [], [DeviceView("a", "paused", detail='<i>"caf\udce9')]))
+    assert "Needs attention" in page
+    assert "<i>" not in page
+
+
+def test_the_full_error_leads_to_the_prints_only_if_the_run_has_any() -> None:
+    run = RunView(3, "alice", "study", "failed", hosts=HOSTS, refusals={"a": "its process died"})
+    assert "roleml logs 3" not in run_banner(run)
+    assert "roleml logs 3" in run_banner(replace(run, printed_lines=2))
