@@ -39,7 +39,11 @@ def data_checksum(config: Any, roots: Collection[str] = ()) -> str | None:
 
 def _paths_below(roots: Collection[str], config: Any) -> set[Path]:
     paths = {Path(each.value) for each in settings(config) if roots and isinstance(each.value, str)}
-    return {path for path in paths if any(map(path.is_relative_to, roots))}
+    return {path for path in paths if any(_is_below(path, root) for root in roots)}
+
+
+def _is_below(path: Path, root: str) -> bool:
+    return path.is_relative_to(root) and ".." not in path.relative_to(root).parts
 
 
 def _checksum_of(paths: Iterable[Path]) -> str | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import inspect
 import os
 import platform
 import re
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 
 _PACKAGES = ("numpy", "scikit-learn", "torch", "torchvision", "transformers", "peft", "xgboost")
 _GIT_TIMEOUT_S = 10.0
+#: An option of a user's own script whose value must not be stored.
+_SECRET_OPTION = re.compile(r"--([\w-]*[-_])?(password|secret|token|api[-_]key)", re.IGNORECASE)
 #: A line of `top_level.txt`, or the beginning of a package's or a module's line in `RECORD`.
 _TOP_LEVEL = re.compile(r"^(?!__)(\w+)(?:$|/|\.py,|\.[\w.-]*(?:so|pyd),)", re.MULTILINE)
 
@@ -37,7 +40,16 @@ def command_line() -> str:
     program, *arguments = sys.argv or [""]
     path = Path(program)
     name = path.parent.name if path.name == "__main__.py" else path.name
-    return without_passwords(join_words([name, *arguments]))
+    words = [name]
+    for argument in arguments:
+        option, equals, _ = argument.partition("=")
+        if _SECRET_OPTION.fullmatch(words[-1]):
+            words.append("...")
+        elif equals and _SECRET_OPTION.fullmatch(option):
+            words.append(f"{option}=...")
+        else:
+            words.append(argument)
+    return without_passwords(join_words(words))
 
 
 def versions() -> dict[str, str]:
@@ -53,7 +65,8 @@ def imported_packages(outside: Path) -> set[str]:
     """Return the top-level modules of this process, without the standard library and those in a folder."""
     modules = sys.modules.copy()
     names = {name for name in modules if "." not in name} - sys.stdlib_module_names
-    files = {name: getattr(modules[name], "__dict__", {}).get("__file__") for name in names}
+    # `getattr` would execute a module that is imported lazily
+    files = {name: inspect.getattr_static(modules[name], "__file__", None) for name in names}
     return {name for name, file in files.items() if not str(file).startswith(f"{outside}{os.sep}")}
 
 

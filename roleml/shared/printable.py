@@ -25,6 +25,8 @@ _WIDEST_COLUMN = 200
 _MOST_ARRAY_ITEMS = 1 << 20
 #: The word "password" stays, since messages have it in their examples.
 _LOGIN = re.compile(r"(://[^\s:/]*):(?!password@)\S*@", re.IGNORECASE)
+#: the login in the quoted URL of a proxy, which is an option of a broker's URL
+_PROXY_LOGIN = re.compile(r"(?<=[?&]proxy=)[^\s&]*%40")
 _NUMBER = re.compile(r"-(\d+\.?\d*|\.\d+)(e[+-]?\d+)?")
 #: In many countries, a spreadsheet begins a new cell at each semicolon.
 _SEMICOLON_BEFORE_FORMULA = re.compile(r';(?=[\s"]*[=+@-])')
@@ -173,7 +175,7 @@ def write_rows(file: IO[str], rows: Iterable[Iterable[object]]) -> None:
 
 def without_passwords(text: str) -> str:
     """Return the text with dots for the password of each URL. Errors may repeat a misplaced URL."""
-    return _LOGIN.sub(r"\1:...@", text)
+    return _PROXY_LOGIN.sub("...%40", _LOGIN.sub(r"\1:...@", text))
 
 
 def _shown(character: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.metadata
+import importlib.util
 import sys
 from pathlib import Path
 
@@ -10,7 +11,8 @@ import pytest
 
 from roleml.cli.main import main
 from roleml.runs.compare.origins import origin_warnings
-from roleml.runs.origin import imported_packages, versions_of
+from roleml.runs.input_files import data_checksum
+from roleml.runs.origin import command_line, imported_packages, versions_of
 from roleml.runs.run import Run
 
 ROLE = """
@@ -43,6 +45,39 @@ def test_the_versions_are_those_of_the_distributions_of_the_imported_modules():
     assert versions.items() >= expected.items()
     assert "pytest" in imported_packages(outside=Path("code").absolute())
     assert imported_packages(outside=Path(pytest.__file__).parent).isdisjoint(("pytest", "json"))
+
+
+def test_listing_the_imported_packages_does_not_execute_a_lazy_module(tmp_path, monkeypatch):
+    (tmp_path / "heavy.py").write_text("raise ImportError('it is executed')")
+    spec = importlib.util.spec_from_file_location("heavy", tmp_path / "heavy.py")
+    spec.loader = importlib.util.LazyLoader(spec.loader)
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    monkeypatch.setitem(sys.modules, "heavy", module)
+    assert "heavy" not in imported_packages(outside=tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("typed", "stored"),
+    [
+        ("amqps://me:s3@hub/v?proxy=http%3A%2F%2Fme%3As3%40gate", "amqps://me:...@hub/v?proxy=...%40gate"),
+        ("amqps://hub/v?proxy=http%3A%2F%2Fgate", "amqps://hub/v?proxy=http%3A%2F%2Fgate"),
+        ("--password s3 --hf-token=s3 --lr 0.1", "--password ... --hf-token=... --lr 0.1"),
+        ("--max-tokens 9 --password-file a --sign me.key", "--max-tokens 9 --password-file a --sign me.key"),
+    ],
+)
+def test_the_stored_command_has_no_password_of_a_proxy_or_of_a_script(monkeypatch, typed, stored):
+    monkeypatch.setattr(sys, "argv", ["train.py", *typed.split()])
+    assert command_line().replace("'", "").replace('"', "") == f"train.py {stored}"
+
+
+def test_the_checksum_reads_no_path_that_leaves_the_data(tmp_path):
+    (tmp_path / "data").mkdir()
+    for name in ("data/inside", "outside"):
+        (tmp_path / name).write_text("text")
+    roots = [str(tmp_path / "data")]
+    assert data_checksum({"option": str(tmp_path / "data/inside")}, roots) is not None
+    assert data_checksum({"option": str(tmp_path / "data/../outside")}, roots) is None
 
 
 def test_a_comparison_names_the_packages_and_commits_that_differ():
