@@ -13,6 +13,7 @@ import faulthandler
 import io
 import math
 import os
+import re
 import sys
 import threading
 from collections.abc import Buffer
@@ -30,6 +31,8 @@ _PAYLOAD_BYTES = 2048
 _FRAME_BYTES = 4096
 #: A longer line is split.
 LONGEST_LINE_BYTES = 4000
+#: A piece of such a line does not end within a character of UTF-8.
+_PIECE = re.compile(rb".{1,%d}(?![\x80-\xbf])|.{1,%d}" % (LONGEST_LINE_BYTES, LONGEST_LINE_BYTES), re.DOTALL)
 #: An unfinished line is passed on when nothing was added to it for this long.
 UNFINISHED_S = 1.5
 
@@ -69,6 +72,8 @@ def send_output_to_supervisor() -> None:
 
     sys.stdout = stream(1, b"stdout")
     sys.stderr = stream(2, b"stderr")
+    # Without these references, a role that wraps `sys.stdout.buffer` anew would get it closed.
+    vars(sys).update(__stdout__=sys.stdout, __stderr__=sys.stderr)
     reserve_owner_stream(stream(2, _OWNER))
     faulthandler.enable(pipe, all_threads=False, c_stack=False)
 
@@ -145,9 +150,7 @@ def _last_state(line: bytes) -> bytes:
 
 
 def _split_long_line(line: bytes) -> list[bytes]:
-    if len(line) <= LONGEST_LINE_BYTES:
-        return [line]
-    return [line[start : start + LONGEST_LINE_BYTES] for start in range(0, len(line), LONGEST_LINE_BYTES)]
+    return [line] if len(line) <= LONGEST_LINE_BYTES else _PIECE.findall(line)
 
 
 def _line_of(writer: bytes, text: bytes) -> OutputLine:

@@ -15,7 +15,7 @@ from roleml.hub.execution.part_output import BURST_BYTES, BYTES_PER_S, LAST_LINE
 from tests.programs import ROOT
 
 PROGRAM = """
-import logging, os, sys, threading
+import io, logging, os, sys, threading
 from roleml.core.logs import configure_logging
 from roleml.hub.execution.output_pipe import send_output_to_supervisor
 from roleml.shared.output import tell_owner
@@ -33,6 +33,9 @@ print("and ended")
 print("10%\\r50%\\r100%", file=sys.stderr)
 sys.stdout.buffer.write(b"windows\\r\\n")
 print("x" * 9000)
+print("a" + "\\u5b57" * 1400)
+sys.stderr = io.TextIOWrapper(sys.stderr.buffer, "utf-8", line_buffering=True)
+print("wrapped anew", file=sys.stderr)
 print("last \\udcff", end="")
 os._exit(1)
 """
@@ -61,6 +64,8 @@ def test_each_writer_has_its_own_lines_however_the_pipe_is_read(written, step):
         "100%",
         "windows",
         *("x" * 4000, "x" * 4000, "x" * 1000),
+        *("a" + "\u5b57" * 1333, "\u5b57" * 67),
+        "wrapped anew",
         "last \\udcff",
     ]
 
