@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import shutil
 from dataclasses import fields
 from pathlib import Path
 from types import SimpleNamespace
@@ -295,10 +296,65 @@ def test_a_site_writes_only_as_its_own_actor_and_only_into_its_own_run(lab):
     lab.begin()
     lines = [{"time": 1.0, "actor": "center", "text": "hello"}]
     for token, caller in ((lab.ticket.token, "south"), ("other", "north")):
-        with pytest.raises(CallerError, match="no such run"):
+        with pytest.raises(CallerError, match="no such signed run"):
             lab.call("add-prints", {"token": token, "lines": lines}, caller)
     lab.call("add-prints", {"token": lab.ticket.token, "lines": lines})
     assert lab.prints() == [("w1", "hello")]
+
+
+def test_the_hub_takes_no_output_for_an_unsigned_run(lab):
+    lab.begin(signer=None)
+    with pytest.raises(CallerError, match="no such signed run"):
+        lab.call("add-files", {"token": lab.ticket.token, "pieces": [piece("model.pkl")]})
+    assert lab.files() == {}
+
+
+def submit_another(lab, user):
+    config = {"profiles": [{"name": "w1"}], "roles": {"w1": {"r": "app.Other"}}}
+    packed = Submission.of(Study("other", config, ["w1"]), lab.folder / "keys" / "alice.key").pack()
+    return lab.state.schedule.tickets[run_requests.submit(lab.state, user, packed)]
+
+
+def test_repeated_lines_are_stored_once_although_another_run_prints_between(lab):
+    lab.begin()
+    other = submit_another(lab, "alice")
+    other.hosts = {"w1": "north"}
+    for ticket in (lab.ticket, other, lab.ticket):
+        lab.call("add-prints", {"token": ticket.token, "lines": [{"time": 1.0, "actor": "", "text": "a"}]})
+    assert lab.prints() == [("w1", "a")]
+
+
+def test_a_hub_that_has_lost_its_queue_gives_nobody_the_output_of_an_earlier_run(lab):
+    leave_output(lab)
+    for name in ("queue", "runs"):
+        shutil.rmtree(lab.folder / name)
+    lab.start_hub()
+    assert submit_another(lab, "bob").number == 2
+
+
+def test_the_run_says_where_its_files_stay_if_the_site_cannot_read_one(lab):
+    results = lab.begin()
+    (results / "model").write_bytes(bytes(350))
+    lab.end()
+    while "add-files" not in lab.messages:
+        lab.courier.send_next()
+    (results / "model").write_bytes(b"")
+    lab.send()
+    (warning,) = lab.warnings()
+    assert warning.startswith(f"north: not all is fetched from {results}: ")
+    assert "model has become shorter" in warning
+    assert not lab.machine.parts.sending()
+
+
+@pytest.mark.parametrize(("rules", "names"), [({}, ["asked", "other"]), ({"min_count": 5}, ["asked"])])
+def test_the_checksum_of_a_site_with_a_rule_covers_only_the_data_that_the_run_asks_for(lab, rules, names):
+    data = {name: lab.folder / name for name in ("asked", "other")}
+    for folder in data.values():
+        folder.mkdir()
+    lab.set_rules(data={name: str(folder) for name, folder in data.items()}, **rules)
+    lab.begin()
+    study = Study("app", {"fleet": {"data": "local/asked"}}, ["w1"])
+    assert Job.read(lab.process.folder).data_of(study) == [str(data[name]) for name in names]
 
 
 def test_only_the_submitter_reads_the_output_and_it_is_deleted_with_the_run(lab):

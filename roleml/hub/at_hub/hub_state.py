@@ -46,10 +46,13 @@ class HubState:
     def __init__(self, settings: Callable[[], HubSettings], runs: Path, now: Callable[[], float]) -> None:
         self.settings = settings
         self.runs = runs
+        self.returned = runs.with_name("returned")
         self.now = now
         #: `lock` guards the values in memory, and `saving` the files. Who needs both takes `saving` first
         self.lock = threading.Lock()
         self.saving = threading.Lock()
+        #: guards the folder `returned`, and is taken before the other two
+        self.returning = threading.Lock()
         self.schedule = Schedule(now())
         self.submissions = OpenSubmissions()
         self.deliveries = Deliveries(runs.with_name("deliveries"), self.schedule)
@@ -69,7 +72,7 @@ class HubState:
 
     def returned_folder_of(self, number: int) -> Path:
         """Return the folder with the prints, versions and files that machines have returned from a run."""
-        return self.runs.with_name("returned") / str(int(number))
+        return self.returned / str(int(number))
 
     def drafts_folder_of(self, number: int) -> Path:
         """Return the folder with the returned files of a run that have arrived only in part."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -45,22 +44,21 @@ class ReturnedOutput:
 
     def __init__(self, hub: HubState) -> None:
         self._hub = hub
-        self._writing = threading.Lock()
-        #: the token and the times of each machine's last lines, which it repeats if it misses the answer
-        self._last_prints: dict[str, tuple[str, set[float]]] = {}
+        #: the times of the last lines, by machine and token. A machine repeats them if it misses the answer
+        self._last_times: dict[tuple[str, str], set[float]] = {}
 
     def add_prints(self, machine: str, token: str, lines: list[PrintedLine]) -> bool:
         """Store printed lines. Return True if they are the first of their run."""
         require(all(0 <= line.time < LAST_TIME for line in lines), "a line has an invalid time")
         with self._storing(machine, token) as (ticket, actor):
-            last_token, last_times = self._last_prints.get(machine, ("", set()))
-            new = [line for line in lines if last_token != token or line.time not in last_times]
+            last_times = self._last_times.get((machine, token), set())
+            new = [line for line in lines if line.time not in last_times]
             rows = [
                 LogLine(line.time, actor or line.actor or HUB, "INFO", PRINT_LOGGER, line.text).to_json()
                 for line in new
             ]
             self._append(ticket, PRINTS, rows)
-            self._last_prints[machine] = (token, {line.time for line in lines})
+            self._last_times[machine, token] = {line.time for line in lines}
             is_first = not ticket.printed_lines
             ticket.printed_lines += len(new)
         return is_first
@@ -72,6 +70,7 @@ class ReturnedOutput:
             for name, version in list(versions.items())[:_MOST_PACKAGES]
         }
         with self._storing(machine, token) as (ticket, _):
+            self._last_times.pop((machine, token), None)
             if remark:
                 self._set_remark(ticket, machine, remark)
             if packages:
@@ -107,7 +106,7 @@ class ReturnedOutput:
 
         If the block fails, the machine sends no more, so the run gets a warning.
         """
-        with self._writing:
+        with self._hub.returning:
             ticket, actor = self._find_place(machine, token)
             try:
                 yield ticket, actor
@@ -120,11 +119,11 @@ class ReturnedOutput:
         is_admitted = machine == HUB or self._hub.settings().is_device(machine)
         with self._hub.lock:
             for ticket in reversed(self._hub.schedule.tickets.values()):
-                if ticket.token == token and is_admitted:
+                if ticket.token == token and ticket.may_be_signed and is_admitted:
                     actor = "" if machine == HUB else ticket.actor_on(machine)
                     if actor is not None:
                         return ticket, actor
-        raise CallerError(f"the hub knows no such run of {machine}")
+        raise CallerError(f"the hub knows no such signed run of {machine}")
 
     def _append(self, ticket: Ticket, name: str, rows: Iterable[str]) -> None:
         file = self._hub.returned_folder_of(ticket.number) / name

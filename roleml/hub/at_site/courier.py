@@ -80,7 +80,7 @@ class Courier:
                 return False
             progress = self._progress.setdefault(box, _Progress())
             try:
-                is_open = self._parts.may_send(box.label) and self._send_message(box, progress)
+                is_open = self._parts.may_send(box.label) and self._send_or_give_up(box, progress)
             except (CallerError, OSError) as error:
                 reason = explain(error) if isinstance(error, OSError) else error
                 logger.warning("the output of run %d stays here: %s", box.label.run.number, reason)
@@ -91,6 +91,15 @@ class Courier:
                 del self._progress[box]
                 self._parts.remove_outbox(box, progress.sent_bytes)
         return True
+
+    def _send_or_give_up(self, box: Outbox, progress: _Progress) -> bool:
+        """Work like `_send_message`. Before an OSError is raised, the run learns where its files stay."""
+        try:
+            return self._send_message(box, progress)
+        except OSError as error:
+            remark = f"not all is fetched from {box.label.results}: {explain(error)}"
+            self._call_hub("end-output", {"token": box.label.run.token, "versions": {}, "remark": remark})
+            raise
 
     def _send_message(self, box: Outbox, progress: _Progress) -> bool:
         """Send the next message of an outbox, if it has one. Return False if none will follow."""

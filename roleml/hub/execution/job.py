@@ -58,8 +58,8 @@ class Job:
     #: only for a trial: the site's file, and all files with its login, which a sandbox hides
     settings_file: str = ""
     login_files: list[str] = field(default_factory=list)
-    #: True if the supervisor wants the file `IMPORTED`
-    wants_versions: bool = False
+    #: True if the run's prints, files and versions may leave this machine: see `sharing_key`
+    shares_output: bool = False
 
     @property
     def run_id(self) -> str:
@@ -67,8 +67,17 @@ class Job:
         return Path(self.results).name
 
     def data_of(self, study: Study) -> list[str]:
-        """Return the machine's paths that a run's own roles may get. Generated roles have datasets."""
-        return list(self.settings.data.values()) if study.actors else []
+        """Return the machine's data that count for the checksum wherever a run's own roles get them.
+
+        Generated roles have datasets instead. Unless the run's output may leave, these are only the data that
+        it has asked for, since the checksum would tell whether a file in other data exists.
+        """
+        if not study.actors:
+            return []
+        if self.shares_output:
+            return list(self.settings.data.values())
+        asked = study.fleet.data and self.settings.data_for(Path(study.fleet.data).name)
+        return [asked] if asked else []
 
     @staticmethod
     def read(folder: Path) -> Job:
