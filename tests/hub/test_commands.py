@@ -215,7 +215,7 @@ def test_fetch_waits_for_the_server_and_gives_a_stopped_run_its_reason(
     stopped, folder = replace(RUNNING, state="stopped", reason="by alice"), Path("runs/hub-7-study")
     hub.states = [replace(stopped, position="", waiting={"hub": "stopping"}), stopped]
     assert main(["fetch", "7"]) == 0
-    assert capsys.readouterr() == (f"{folder}\n", "run 7 has not finished: stopped, round 1/2\n")
+    assert capsys.readouterr() == (f"{folder}\n", "run 7 did not finish: stopped, round 1/2\n")
     assert (Run.read(folder).state, Run.read(folder).reason) == ("interrupted", "stopped by alice")
     assert (folder / "report.html").exists()
     hub.states = [FINISHED]

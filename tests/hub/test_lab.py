@@ -184,6 +184,8 @@ def test_a_site_with_a_rule_works_but_returns_no_output(world):
     assert Run.read(folder).details["machine_versions"].keys() == {"hub"}
     assert not (folder / "sites").exists()
     assert "worker at 42" in world.log("clinic")
+    assert "no prints or files came from clinic" in run_command(world, "fetch", number, "-o", folder.name)
+    assert f"to download the results: roleml fetch {number} --broker " in submitter.text
 
 
 @pytest.mark.long

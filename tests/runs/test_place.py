@@ -66,4 +66,4 @@ def test_a_list_of_actors_differs_from_its_run_at_a_hub_only_in_the_place(tmp_pa
 def test_a_mean_of_runs_with_different_data_at_a_site_has_a_warning(tmp_path):
     runs = [recorded(tmp_path / str(n), HUB, seed=n, north="aa", south=f"b{n}") for n in range(2)]
     (warning,) = compare(runs).warnings
-    assert warning.endswith("are averaged together, but had different data at south")
+    assert warning.endswith(f"{tmp_path / '1'} are averaged together, but had different data at south")

@@ -13,7 +13,7 @@ from roleml.cli.hub.owner import RECENT_RUNS, add_device, chosen_device, print_l
 from roleml.cli.hub.submit import say_result
 from roleml.cli.hub.user import add_command, connected, print_listing, say
 from roleml.shared.printable import printable
-from roleml.shared.units import counted
+from roleml.shared.units import counted, some_of
 from roleml.shared.usage import CommandError
 
 #: The time for connected sites to confirm the end of a run.
@@ -73,7 +73,8 @@ def run_stop(arguments: argparse.Namespace) -> int:
 
 def run_fetch(arguments: argparse.Namespace) -> int:
     """Download a run's settings, metrics, logs, model and files, write its report, and print the result."""
-    from roleml.hub.at_user.downloads import fetch
+    from roleml.hub.at_user.downloads import fetch, sites_without_output
+    from roleml.hub.common.messages import OPEN
     from roleml.runs.run import BEST_SO_FAR, Run
 
     with connected(arguments) as client:
@@ -84,11 +85,14 @@ def run_fetch(arguments: argparse.Namespace) -> int:
     else:
         has_model = BEST_SO_FAR in Run.read(folder).details
         position = "with a model" if has_model else view.position or "no steps"
-        say(f"run {view.number} has not finished: {view.state}, {position}")
+        verb = "has not finished" if view.state in OPEN else "did not finish"
+        say(f"run {view.number} {verb}: {view.state}, {position}")
         if has_model:
             say_result(stored)
     for each in view.output_warnings if view.state == "finished" else view.warnings:
         say(f"warning: {each}")
+    if sites := sites_without_output(view, folder):
+        say(f"note: no prints or files came from {some_of(sites)}; a site with rules or approvals keeps them")
     print(folder)
     return 0
 

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least
 from roleml.hosting.foreground import Command, telling
-from roleml.shared.printable import printable, shortened, strict_json
+from roleml.shared.printable import printable, shortened, strict_json, without_passwords
+from roleml.shared.shell import join_words
 
 if TYPE_CHECKING:
     from roleml.hub.at_user.client import HubClient
@@ -35,6 +36,15 @@ def add_command(
     add_login(parser)
     parser.set_defaults(run=telling(f"roleml {name}")(run))
     return parser
+
+
+def command_with_login(arguments: argparse.Namespace, *words: object) -> str:
+    """Return a command for the user to type, with the flags that have logged her in to the hub."""
+    command = ["roleml", *map(str, words)]
+    for flag in ("broker", "name"):
+        if value := getattr(arguments, flag):
+            command += [f"--{flag}", without_passwords(value)]
+    return join_words(command)
 
 
 def add_login(parser: argparse.ArgumentParser) -> None:

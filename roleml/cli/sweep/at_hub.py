@@ -11,6 +11,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from roleml.cli.hub.submit import prepare_draft
+from roleml.cli.hub.user import command_with_login
 from roleml.cli.observer import stop_signals
 from roleml.cli.sweep.hub_plan import HubPlan
 from roleml.experiments.short_form.choices.options import FEDERATED
@@ -33,8 +34,7 @@ from roleml.runs.user_code import present_modules
 from roleml.shared.collections.nested import value_at
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.paths import exists
-from roleml.shared.printable import printable, shortened, without_passwords
-from roleml.shared.shell import join_words
+from roleml.shared.printable import printable, shortened
 from roleml.shared.units import counted, some_of
 from roleml.shared.usage import CommandError
 
@@ -128,11 +128,8 @@ class _Sweep:
         numbers = self._queue.open_numbers(self._digests())
         if not numbers:
             return []
-        words = ["roleml", "stop", *map(str, numbers)]
-        for flag in ("broker", "name"):
-            if value := getattr(self._arguments, flag):
-                words += [f"--{flag}", without_passwords(value)]
-        return [f"the queued runs go on at the hub; to stop them: {join_words(words)}"]
+        command = command_with_login(self._arguments, "stop", *numbers)
+        return [f"the queued runs go on at the hub; to stop them: {command}"]
 
     def _digests(self) -> set[str]:
         """Return the digests of all submissions from this folder."""

@@ -232,6 +232,14 @@ def wait_for_files(client: HubClient, number: int, say: SayLine | None = None) -
     return view
 
 
+def sites_without_output(view: RunView, folder: Path) -> list[str]:
+    """Return the sites that have sent nothing, if a downloaded run of a user's roles has other output."""
+    senders = Run.read(folder).details.get(MACHINE_VERSIONS)
+    if not senders or not view.names_actors or view.state in OPEN:
+        return []
+    return sorted(set(view.hosts.values()) - {*senders, *view.sending_later})
+
+
 def fetch(
     client: HubClient,
     number: int,

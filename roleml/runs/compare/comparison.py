@@ -520,8 +520,8 @@ def _repetition_warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
         yield f"the runs {', '.join(run.id for run in runs)} are averaged together, but had different sites"
     sites = sites_with_other_data(runs)
     if sites:
-        run_ids = ", ".join(run.id for run in runs)
-        yield f"the runs {run_ids} are averaged together, but had different data at {', '.join(sites)}"
+        folders = "; ".join(str(each.folder) for each in group.runs)
+        yield f"the runs in {folders} are averaged together, but had different data at {', '.join(sites)}"
     by_seed: dict[str, list[str]] = {}
     for each in group.runs:
         if each.run is not None and each.run.seed is not None:
