@@ -209,6 +209,7 @@ def test_a_run_without_a_site_says_whether_it_goes_on(browser, tmp_path):
         ticket = lab.add(["w1", "w2"], wait_s=20, **fleet)
         lab.leave("pi2")
         lab.after(away_s)
+        lab.check_in(HUB, replace(lab.members[HUB].told, parts={ticket.token: Activity("running")}), lab.now)
         show(browser, tmp_path, run_banner(run_view(lab, ticket, lab.now)))
         return browser.text_of(".card")
 
@@ -223,8 +224,8 @@ def test_a_run_without_a_site_says_whether_it_goes_on(browser, tmp_path):
         assert "the run goes on without pi2" in card(21, at_least=1, is_live=is_live)
     elastic = card(5, at_least=1, elastic=True)
     assert elastic.endswith(
-        "the run goes on without pi2; to use all its actors, bring pi2 back, or add a site that can take "
-        f"over from {end}"
+        f"any task for pi2 waits until {end}; bring pi2 back, or add a spare site, which takes over after "
+        "that time"
     )
     assert ("waiting for pi2" in elastic, "missing pi2 (offline for 5 s)" in elastic) == (False, True)
 
