@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from html import escape
 from importlib.util import decode_source
 from pathlib import Path
@@ -17,6 +18,7 @@ from roleml.hub.site_rules.keyring import (
     trusts_hub,
 )
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
+from roleml.hub.site_rules.tracebacks import first_error_in
 from roleml.hub.ui.layout import (
     ALL_RUNS,
     RunFilter,
@@ -51,7 +53,7 @@ def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
     runs = with_interruptions(record.runs(), is_down=is_down)
     waiting = [run for run in runs if run.state == "waiting"]
     others = [run for run in runs if run.is_open and run.state != "waiting"]
-    ended = [run for run in reversed(runs) if not run.is_open]
+    ended = [_with_failure(record, run) for run in reversed(runs) if not run.is_open]
     change = pending_key_change(record.folder)
     figures = {
         "waiting for you": len(waiting) + (change is not None and not change.only_removes),
@@ -85,6 +87,13 @@ def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
     if in_use is not None:
         page += _keys_in_use_card(in_use)
     return page
+
+
+def _with_failure(record: SiteRecord, run: SiteRun) -> SiteRun:
+    """Mark an ended run as failed if it has logged an error. The record only knows of a failed process."""
+    if run.state == "ended" and run.began and first_error_in(record.error_log_of(run)):
+        return replace(run, state="failed")
+    return run
 
 
 def confirmation_page(record: SiteRecord, run: SiteRun, action: str) -> str:

@@ -262,6 +262,10 @@ def test_the_owner_sees_that_her_killed_site_is_down_and_where_a_run_has_failed(
         browser.open(pages.url)
         assert "1 running" in browser.text_of(".facts")
         assert "failed here: ValueError: the batch is empty · 400 B sent" in browser.text_of("#run-1 summary")
+        assert (
+            browser.text_of("#run-1 .mark"),
+            browser.run("document.querySelector('#only-failed').text"),
+        ) == ("failed", "failed (1)")
         assert "is down" not in browser.text
         site.kill()
         browser.wait_for_text("This site is down")
