@@ -19,6 +19,7 @@ from roleml.hub.common.status_text import abbreviate_names, plain_error, split_f
 from roleml.hub.execution.supervisor import SERVER_STOP_S
 from roleml.library.caveats import Caveat, read_caveats
 from roleml.library.recorder.logs import LAST_BYTES, LOGS, PRINTS, LogLine, LogReader
+from roleml.library.recorder.record import GAPS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.folder import RUN, RUNS
 from roleml.runs.notes import Line, RunNotes, add_notes
@@ -34,8 +35,8 @@ from roleml.shared.usage import CommandError
 
 _STATES: dict[str, State] = {"stopped": "interrupted", "failed": "failed"}
 
-#: the suffixes of the files that a report is made of
-REPORTED = (".json", ".jsonl", ".yaml")
+#: the suffixes and names of the files that a report is made of
+REPORTED = (".json", ".jsonl", ".yaml", GAPS)
 #: the different warnings in the logs that `RunWarnings` returns
 _MOST_LOGGED = 20
 _MORE = "further warnings are only in the run's log: use 'roleml fetch', then 'roleml logs'"

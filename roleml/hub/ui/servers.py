@@ -162,8 +162,9 @@ class HubPageServer(_Server):
             if not copy.update(view):
                 return document(folder.name, run_banner(view), live=live)
             run = reader.read()
-        status = Status(view.state, is_stalled(view))
-        return html(run, live=LIVE if live else None, top=run_banner(view, run.logs), status=status)
+        status = Status(view.state, is_stalled(view), view.seconds)
+        top = run_banner(view, run.logs, has_report=True)
+        return html(run, live=LIVE if live else None, top=top, status=status)
 
 
 class _Handler(BaseHTTPRequestHandler):

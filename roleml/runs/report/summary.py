@@ -38,6 +38,8 @@ class Status(NamedTuple):
     state: str
     #: True if the run is known to wait for an actor that is away or hangs
     is_stalled: bool = False
+    #: the duration according to a hub. The record's own ends at its last entry
+    seconds: float = 0.0
 
     @staticmethod
     def of(run: Run, *, live: bool) -> Status:
@@ -113,7 +115,7 @@ def _start_time_text(run: Run) -> str:
 def _duration_texts(run: Run, status: Status) -> list[str]:
     """Return phrases for a run's real or simulated duration, and for the time left while it advances."""
     if run.description is None or not run.is_virtual:
-        texts = [f"duration {clock(run.seconds)}"]
+        texts = [f"duration {clock(status.seconds or run.seconds)}"]
         left_s = run.digest.progress.left_s
         if status.state == "running" and left_s is not None and not (status.is_stalled or _is_silent(run)):
             texts.append(f"{clock(left_s)} left")

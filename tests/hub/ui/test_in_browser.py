@@ -26,7 +26,7 @@ from roleml.hub.ui.layout import document
 from roleml.hub.ui.servers import HubPageServer, OwnerPageServer
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
-from roleml.library.recorder.record import Record
+from roleml.library.recorder.record import GAPS, Record
 from roleml.library.recorder.recording import Recording
 from roleml.runs.place import AT_HUB
 from roleml.runs.report.page import write
@@ -196,6 +196,18 @@ def test_a_stalled_run_has_no_time_left(browser, place, pages):
     place.north.base.stop()
     browser.wait_for_text("the run needs 1 site, so it waits with no time limit; bring north back")
     assert "left" not in browser.text_of(".about")
+
+
+def test_a_page_has_each_figure_once_and_names_the_gaps_of_the_record(place, pages, monkeypatch):
+    folder = place.folder / "runs" / "1"
+    record_run(folder, begin(place).hosts)
+    (folder / GAPS).write_text("it lacks 26 of 828 entries\n")
+    view = replace(place.alice.view(1), position="step 2/100", seconds=137.0)
+    monkeypatch.setattr(place.alice, "view", lambda _: view)
+    page = pages.run_page(1)
+    assert re.findall(r"step \d+/100", page) == ["step 3/100"]
+    assert (re.findall(r"duration [\d:]+", page), page.count("· 2:17")) == (["duration 2:17"], 0)
+    assert "it lacks 26 of 828 entries" in page
 
 
 def clock_at(seconds):
