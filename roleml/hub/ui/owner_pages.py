@@ -98,6 +98,10 @@ def _with_failure(record: SiteRecord, run: SiteRun) -> SiteRun:
 
 def confirmation_page(record: SiteRecord, run: SiteRun, action: str) -> str:
     """Return the HTML of the page on which the owner confirms the action `approve`, `try` or `stop`."""
+    if not run.is_open or (action == "approve" and run.state != "waiting"):
+        news = "no longer waits for your approval" if run.is_open else "has already ended"
+        state = state_badge(_with_failure(record, run).state)
+        return f"{_BACK}<h1>Run {run.id} {news}</h1><p>Its state is: {state}</p>"
     verb, effect = {
         "approve": ("Approve", "may then use this site once"),
         "try": ("Try", "runs on one batch of your data. RoleML sends nothing, not even the outcome"),

@@ -10,7 +10,7 @@ from html import unescape
 import pytest
 
 from roleml.hub.common.messages import DeviceView, Overview, RunView, SiteModel
-from roleml.hub.ui.hub_pages import overview_page, run_banner
+from roleml.hub.ui.hub_pages import overview_page, run_banner, stop_confirmation
 from roleml.hub.ui.layout import RunFilter
 
 HOSTS = {"a": "a", "client2": "b"}
@@ -134,3 +134,9 @@ def test_the_full_error_leads_to_the_prints_only_if_the_run_has_any() -> None:
     run = RunView(3, "alice", "study", "failed", hosts=HOSTS, refusals={"a": "its process died"})
     assert "roleml logs 3" not in run_banner(run)
     assert "roleml logs 3" in run_banner(replace(run, printed_lines=2))
+
+
+@pytest.mark.parametrize(("state", "asks"), [("queued", True), ("running", True), ("finished", False)])
+def test_only_an_open_run_can_be_stopped(state: str, asks: bool) -> None:
+    page = stop_confirmation(RunView(3, "alice", "study", state))
+    assert ("<form" in page, "will end" in page, "already ended" in page) == (asks, asks, not asks)

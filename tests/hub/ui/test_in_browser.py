@@ -301,6 +301,10 @@ def test_the_owner_declines_with_a_reason_and_an_error_page_links_back(browser, 
         browser.click("button")
         browser.wait_for_text("declined")
         assert (record.find("1").state, record.find("1").reason) == ("declined", "not in März & April")
+        for action in ("stop", "approve"):
+            browser.open(f"{pages.url}runs/1/{action}")
+            assert browser.text_of("h1") == "Run 1 has already ended"
+            assert ("declined" in browser.text, browser.run("document.forms.length")) == (True, 0)
         for path in ("runs/9/stop", "nothing/here", "runs/1/"):
             browser.open(pages.url + path)
             assert browser.run("document.querySelector('a').href") == pages.url
