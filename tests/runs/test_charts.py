@@ -199,11 +199,11 @@ def test_the_largest_links_and_the_actors_that_failed_or_sent_most_are_shown(
             "c": report("c", 1, failure),
         },
     )
-    for most, hidden in ((3, []), (2, ["1"])):
+    for most, hidden in ((3, []), (2, ["2 of 3"])):
         monkeypatch.setattr(page, "MOST_LINKS", most)
         monkeypatch.setattr("roleml.runs.report.actors.MOST_ACTORS", most)
         traffic, actors = (section(run, name) for name in ("traffic", "actors"))
-        assert re.findall(r"(\d+) smaller ones", traffic) == hidden
+        assert re.findall(r"Shown: the (\d+ of \d+) links", traffic) == hidden
         assert ("Shown: 2 of 3 actors" in actors, "Shown" in actors) == (bool(hidden),) * 2
     assert re.findall(r"width:([\d.]+)", traffic) == ["100.0", "25.0"]
     rows = [words(row) for row in re.findall("<tr><td.*?</tr>", actors)]
@@ -279,3 +279,13 @@ def test_callers_come_first_and_each_role_lists_what_it_calls_and_hears() -> Non
         f"c relationship idle refers to r at {group} r B receives e from b/r calls s (2 times) on b/r",
         f"b r B calls s (4 times) on r at {group}",
     ]
+
+
+@pytest.mark.parametrize(
+    ("losses", "caption"), [((5, 4, math.nan), "last finite 4"), ((5, math.nan, 4), "last 4")]
+)
+def test_a_curve_does_not_pass_an_earlier_value_off_as_the_last(losses, caption) -> None:
+    values = Values()
+    for step, loss in enumerate(losses):
+        values.add("a", step, loss)
+    assert words(charts.curve(values.curve("r", "loss")).partition("</figcaption>")[0]) == f"r loss {caption}"

@@ -47,6 +47,8 @@ class Curve:
     hides: bool = False
     #: True if any point is the mean of several values, from many actors or from one step
     is_mean: bool = False
+    #: True if the last value of an actor is among those that are not drawn
+    ends_early: bool = False
 
 
 class Axis:
@@ -132,7 +134,11 @@ def curve(data: Curve, chosen: float | None = None) -> str:
     last = ""
     if data.last:
         extremes = dict.fromkeys(map(y.label, (min(data.last), max(data.last))))
-        caption = "last mean" if data.is_mean else "last"
+        caption = "last"
+        if data.ends_early:
+            caption += " shown" if data.hides else " finite"
+        if data.is_mean:
+            caption += " mean"
         last = f"<output><small>{caption}</small> {' to '.join(extremes)}</output>"
     widest_label = max(len(y.label(tick)) for tick in y.ticks)
     legend = "".join(

@@ -98,6 +98,8 @@ class Values:
         #: by actor, or one for all under the empty name
         self._lines: defaultdict[str, _Line] = defaultdict(_Line)
         self._left_out = 0
+        #: the actors whose last value is left out
+        self._ending_early: set[str] = set()
         #: true if an actor has logged more than one value
         self.repeated = False
 
@@ -118,8 +120,10 @@ class Values:
                     self._lines[""].add(old_bin)
         if abs(value) < MOST_DRAWN:
             self._lines["" if is_averaged else actor].add(_Bin(step, 1, value, value, value))
+            self._ending_early.discard(actor)
         else:
             self._left_out += 1
+            self._ending_early.add(actor)
 
     def drop_after(self, actor: str, step: float) -> None:
         """Forget an actor's values after `step`, unless they are merged with those of other actors."""
@@ -146,7 +150,17 @@ class Values:
         if edges and len(lines) == 1:
             bands = {"lowest to highest": edges[0]}
         is_mean = any(group.number > 1 for line in self._lines.values() for group in line.bins.values())
-        return Curve(role, name, series, constant, last, bands, self._left_out, is_mean=is_mean)
+        return Curve(
+            role,
+            name,
+            series,
+            constant,
+            last,
+            bands,
+            self._left_out,
+            is_mean=is_mean,
+            ends_early=bool(self._ending_early),
+        )
 
 
 class _ExactValues:

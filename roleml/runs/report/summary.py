@@ -23,6 +23,8 @@ from roleml.runs.result_lines import caveat_lines, participation_lines
 from roleml.shared.units import counted, duration, size
 
 MOST_TILES = 8
+#: A tile has room for so many characters in its large print.
+LONGEST_FIGURE = 9
 MOST_CLASSES = 50
 OPEN_WARNINGS = 2
 OPEN_DATA_WARNINGS = 20
@@ -176,7 +178,9 @@ def _tiles(scores: Scores) -> Iterable[str]:
         elif score.clients is not None and f"{name}.count" not in scores.numbers:
             details += f"<small>clients: {number(score.clients)}</small>"
         label = text(name).replace(MEAN_MODEL, f"{MEAN_MODEL}<wbr>")  # such names need two lines
-        yield f"<li><b>{score.text(number)}</b>{label}{details}</li>"
+        figure = score.text(number)
+        css_class = ' class="long"' if len(figure) > LONGEST_FIGURE else ""
+        yield f"<li><b{css_class}>{figure}</b>{label}{details}</li>"
 
 
 def _with_data_warnings(run: Run) -> RunNotes:

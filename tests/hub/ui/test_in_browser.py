@@ -29,7 +29,11 @@ from roleml.library.recorder.logs import LogLine
 from roleml.library.recorder.record import GAPS, Record
 from roleml.library.recorder.recording import Recording
 from roleml.runs.place import AT_HUB
+from roleml.runs.reading.reader import Reader
+from roleml.runs.reading.scores import Scores
 from roleml.runs.report.page import write
+from roleml.runs.report.result import Result
+from roleml.runs.report.summary import Status, summary
 from roleml.runs.run import Run
 from tests.actors import DEADLINE_S, Actors, wait_until
 from tests.browser import DESKTOP, PHONE, Browser
@@ -202,10 +206,10 @@ def test_a_page_has_each_figure_once_and_names_the_gaps_of_the_record(place, pag
     folder = place.folder / "runs" / "1"
     record_run(folder, begin(place).hosts)
     (folder / GAPS).write_text("it lacks 26 of 828 entries\n")
-    view = replace(place.alice.view(1), position="step 2/100", seconds=137.0)
+    view = replace(place.alice.view(1), position="round 2/100", seconds=137.0)
     monkeypatch.setattr(place.alice, "view", lambda _: view)
     page = pages.run_page(1)
-    assert re.findall(r"step \d+/100", page) == ["step 3/100"]
+    assert re.findall(r"round \d+/100", page) == ["round 3/100"]
     assert (re.findall(r"duration [\d:]+", page), page.count("· 2:17")) == (["duration 2:17"], 0)
     assert "it lacks 26 of 828 entries" in page
 
@@ -406,6 +410,16 @@ def test_a_report_fits_a_phone_and_a_tap_shows_the_logged_value(browser, tmp_pat
             assert browser.run(
                 f"{boxes}.length && {boxes}.every((it) => it.left >= 0 && it.right <= {size[0]})"
             )
+
+
+def test_a_tile_keeps_a_long_number_in_one_line(browser, tmp_path):
+    scores = Scores.of({"short": 0.5, "count": 123_456_794, "debt": -888_888_888, "tiny": -8.888e-100})
+    run = Reader(record_run(tmp_path, {"c1": "north"}).folder).read()
+    show(browser, tmp_path, summary(run, Result("Result", {"test": scores}), Status("finished")))
+    for size in (DESKTOP, PHONE):
+        browser.resize(size)
+        heights = browser.run("[...document.querySelectorAll('.facts b')].map((it) => it.offsetHeight)")
+        assert heights == pytest.approx([heights[0]] * 4, abs=2)
 
 
 def test_the_overview_of_a_large_fleet_with_a_delivered_model_fits_a_phone(browser, tmp_path):
