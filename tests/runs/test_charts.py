@@ -199,11 +199,11 @@ def test_the_largest_links_and_the_actors_that_failed_or_sent_most_are_shown(
             "c": report("c", 1, failure),
         },
     )
-    for most, hidden in ((3, []), (2, ["2 of 3"])):
+    for most, hidden in ((3, []), (2, ["1"])):
         monkeypatch.setattr(page, "MOST_LINKS", most)
         monkeypatch.setattr("roleml.runs.report.actors.MOST_ACTORS", most)
         traffic, actors = (section(run, name) for name in ("traffic", "actors"))
-        assert re.findall(r"Shown: the (\d+ of \d+) links", traffic) == hidden
+        assert re.findall(r"Not shown: (\d+) more, with as many bytes or fewer", traffic) == hidden
         assert ("Shown: 2 of 3 actors" in actors, "Shown" in actors) == (bool(hidden),) * 2
     assert re.findall(r"width:([\d.]+)", traffic) == ["100.0", "25.0"]
     rows = [words(row) for row in re.findall("<tr><td.*?</tr>", actors)]

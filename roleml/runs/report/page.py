@@ -323,7 +323,7 @@ def _traffic_html(run: Run) -> str:
     omitted = len(links) - MOST_LINKS
     more = ""
     if omitted > 0:
-        more = f" Shown: the {MOST_LINKS} of {len(links)} links with the most bytes."
+        more = f" Not shown: {omitted} more, with as many bytes or fewer."
     counted = "Payloads of calls and replies, without headers and events."
     if run.has_learning_bytes:
         counted = "Training payloads, without headers and evaluation."
