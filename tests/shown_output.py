@@ -64,12 +64,19 @@ def _is_close(shown: str, real: str) -> bool:
     return math.isclose(float(shown), float(real), rel_tol=RELATIVE_TOLERANCE, abs_tol=1.5 * last_digit)
 
 
-def assert_shown(lines: Iterable[str], output: str) -> None:
-    """Fail unless the output has these lines, in this order."""
+def first_missing_line(lines: Iterable[str], output: str) -> str | None:
+    """Return the first of these lines that the output lacks, if it must have them in this order."""
     remaining = iter(output.splitlines())
     for line in lines:
-        is_found = any(is_same_line(line, real) for real in remaining)
-        assert is_found, f"the manual shows\n{line}\nbut the output is\n{output}"
+        if not any(is_same_line(line, real) for real in remaining):
+            return line
+    return None
+
+
+def assert_shown(lines: Iterable[str], output: str) -> None:
+    """Fail unless the output has these lines, in this order."""
+    missing = first_missing_line(lines, output)
+    assert missing is None, f"the manual shows\n{missing}\nbut the output is\n{output}"
 
 
 def assert_output_of(page: Path, command: str, output: str) -> None:

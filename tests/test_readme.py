@@ -33,7 +33,7 @@ from tests.manual import (
 )
 from tests.namespaces import Network
 from tests.programs import ROOT, Program
-from tests.shown_output import assert_output_of
+from tests.shown_output import assert_output_of, examples_of, first_missing_line
 
 README = ROOT / "README.md"
 ACTORS = {"server", "conductor", *(f"client{number}" for number in range(1, 6))}
@@ -211,8 +211,14 @@ def test_the_commands_of_the_readme_and_the_manual_run_on_a_private_broker(
 
 
 def follow_the_page_on_monitoring(folder: Path, url: str) -> None:
-    said = type_in(folder, command_lines(DOCS / "deploy/monitoring.md", with_broker=True), ROLEML_BROKER=url)
-    assert_output_of(DOCS / "deploy/monitoring.md", "roleml status", said)
+    status, *others = examples_of(DOCS / "deploy/monitoring.md", with_broker=True)
+
+    def is_as_shown() -> bool:
+        """On a busy machine, one survey may lack an actor's answer, or the broker's counts."""
+        return first_missing_line(status.lines, type_in(folder, [status.command], ROLEML_BROKER=url)) is None
+
+    wait_until(is_as_shown, DEADLINE_S)
+    type_in(folder, [each.command for each in others], ROLEML_BROKER=url)
     assert (folder / "runs" / "live" / "record.jsonl").stat().st_size > 0
 
 

@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import sys
+from argparse import Namespace
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -178,8 +179,9 @@ def kinds_of(night):
 
 
 def test_a_ruinous_model_is_held_back_with_both_scores_and_its_own_exit_code(nights, place, capsys):
+    no_login = Namespace(broker=None, name=None)
     first = nights.run(LIFE)
-    assert (first.view.held_back, _watch_until_result(place.alice, 1)) == ("", 0)
+    assert (first.view.held_back, _watch_until_result(place.alice, 1, no_login)) == ("", 0)
     second = nights.run(LIFE | RUINOUS)
     new, in_use = (nights.values(night, "life") for night in (second, first))
     compared = second.run.returned["comparison"]
@@ -189,7 +191,7 @@ def test_a_ruinous_model_is_held_back_with_both_scores_and_its_own_exit_code(nig
     assert compared["new"] == pytest.approx(second.run.returned["clients.test_mae"])
     assert nights.in_use() == 1
     capsys.readouterr()
-    assert _watch_until_result(place.alice, 2) == 4
+    assert _watch_until_result(place.alice, 2, no_login) == 4
     shown = " ".join(capsys.readouterr().err.split())
     assert "held back: it is clearly worse than a constant prediction (rmse " in shown
     assert (
