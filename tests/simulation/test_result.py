@@ -210,7 +210,7 @@ def test_the_console_the_folder_and_the_report_have_the_result(capsys: pytest.Ca
     assert "result: cost 0.5000, count 42, who a2" in capsys.readouterr().out
     assert json.loads(Path("run/run.json").read_text())["result"] == RESULT
     page = re.sub(r"(<[^>]+>|\s)+", " ", Path("run/report.html").read_text(encoding="utf-8"))
-    assert re.search(r"The result of a2/main name value cost 0.5 count 42 who \S+a2", page)
+    assert re.search(r"The result of a2/main cost 0.5 count 42 who \S+a2", page)
     assert "last command" not in page
     assert 'the result of a2/main: cost 0.5, count 42, who "a2"' in report_lines(Reader(Path("run")).read())
 

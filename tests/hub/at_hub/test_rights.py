@@ -138,10 +138,13 @@ def test_only_its_owner_and_admins_see_and_stop_a_run(
     with site_of(bob) as bobs, site_of(world.client()) as own:
         assert b"private" not in page(bobs, "")[1]
         assert b"private" in page(own, "")[1]
+        refusal = page(own, "x", secret="wrong")
+        assert refusal[0] == 404
+        assert own.secret.encode() not in refusal[1]
         for method in ("GET", "POST"):
             assert {page(bobs, path, method)[0] for path in paths} == {404}
             for secret in ("", bobs.secret, own.secret[:-1]):
-                assert {page(own, path, method, secret) for path in ("", *paths)} == {page(own, "x")}
+                assert {page(own, path, method, secret) for path in ("", *paths)} == {refusal}
         assert [page(own, path)[0] for path in paths] == [200] * 4  # the page `stop` only asks
         with zipfile.ZipFile(io.BytesIO(page(own, paths[3])[1])) as archive:
             assert f"run-{number}/run.json" in archive.namelist()
