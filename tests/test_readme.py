@@ -215,7 +215,8 @@ def follow_the_page_on_monitoring(folder: Path, url: str) -> None:
 
     def is_as_shown() -> bool:
         """On a busy machine, one survey may lack an actor's answer, or the broker's counts."""
-        return first_missing_line(status.lines, type_in(folder, [status.command], ROLEML_BROKER=url)) is None
+        said = type_in(folder, [status.command], ROLEML_BROKER=url, COLUMNS="120")
+        return first_missing_line(status.lines, said) is None
 
     wait_until(is_as_shown, DEADLINE_S)
     type_in(folder, [each.command for each in others], ROLEML_BROKER=url)

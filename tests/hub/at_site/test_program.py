@@ -196,7 +196,8 @@ def test_without_a_limit_a_machine_works_on_a_file_system_that_reports_no_space(
 def test_a_site_outlasts_a_broker_without_users_and_stops_only_if_its_user_was_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("Supervisor", "Device", "WaitingRuns", "start", "configure_logging", "next_tend_pause_s"):
+    mocked = ("Supervisor", "Courier", "Device", "WaitingRuns", "start", "configure_logging")
+    for name in (*mocked, "next_tend_pause_s"):
         monkeypatch.setattr(standing, name, Mock())
     monkeypatch.setattr(standing, "run_gracefully", lambda _, serve: serve(Mock(), Mock()))
     refused_s = iter([0, 30 * 86400, 0, math.inf])
