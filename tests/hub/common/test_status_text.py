@@ -150,7 +150,8 @@ def test_a_run_waits_only_for_devices_that_are_called_starting_or_away() -> None
     assert run_view(schedule, ticket, 25).waiting == {"north": "paused: it works sun"}
     ticket.waits = False
     assert run_view(schedule, ticket, 25).waiting == {"north": "paused: it works sun"}, "it has too few sites"
-    ticket.needed = 0
+    ticket.hosts["c2"] = "south"
+    schedule.check_in("south", CheckIn(parts={"t": works}), 20)
     assert run_view(schedule, ticket, 25).waiting == {}
 
 
