@@ -85,3 +85,11 @@ def test_an_elastic_run_goes_on_only_after_its_tasks_have_waited(caller):
     has_stalled, lines = outlook(lab, ticket)
     assert not has_stalled
     assert lines[-1].startswith("the run goes on without pi2;")
+
+
+def test_a_run_that_skips_absent_sites_waits_for_none_while_it_has_enough(lab):
+    ticket = lab.add([], is_live=False, at_least=2, wait_s=30)
+    ticket.waits = False
+    lab.leave("c")
+    outlook(lab, ticket)
+    assert run_view(lab, ticket, lab.now).waiting == {}

@@ -150,9 +150,6 @@ def test_a_run_waits_only_for_devices_that_are_called_starting_or_away() -> None
     assert run_view(schedule, ticket, 25).waiting == {"north": "paused: it works sun"}
     ticket.waits = False
     assert run_view(schedule, ticket, 25).waiting == {"north": "paused: it works sun"}, "it has too few sites"
-    ticket.hosts["c2"] = "south"
-    schedule.check_in("south", CheckIn(parts={"t": works}), 20)
-    assert run_view(schedule, ticket, 25).waiting == {}
 
 
 def test_an_absent_machine_does_not_count_as_hanging() -> None:
