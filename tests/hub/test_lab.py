@@ -157,7 +157,7 @@ def test_a_killed_task_has_its_site_and_cause_and_no_name_of_a_queue(world):
     assert "the process of w1 on pi1 died (SIGKILL, usually because memory ran out)" in submitter.text
     for text in (submitter.text, run_command(world, "logs", number)):
         assert "w1/worker.die was dead-lettered: actor w1 died" in text
-        assert ".@" not in text
+        assert not re.search(r"\w\.@", text)  # as in q.w1.@dead
 
 
 @pytest.mark.long
