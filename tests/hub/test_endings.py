@@ -244,8 +244,10 @@ RULES = {
 
 
 def planted_in(seen, folder):
-    text = "\n".join(map(str, leaves_of(seen.sent)))
-    return set(re.findall(rf"zq\w+|987654|{re.escape(str(folder))}|raise planted_error", text))
+    """Map each planted value that has left the site to a part of a message that contains it."""
+    income = r"(?<!\d)(?<!\d\.)987654(?!\d)"  # not within another number: reports have many clock readings
+    planted = re.compile(rf"zq\w+|{income}|{re.escape(str(folder))}|raise planted_error")
+    return {value: part for part in map(str, leaves_of(seen.sent)) for value in planted.findall(part)}
 
 
 @pytest.mark.parametrize("error", ["text", "BadScan", "lines", "system"])
@@ -258,5 +260,6 @@ def test_the_hub_learns_no_more_of_other_failures_than_of_a_failed_task(site, ru
     for subject in ("run() of board1/role failed", "role.model is not saved", "role.on_made failed on"):
         assert subject in of_others.error
     allowed = planted_in(of_task, site.folder)
-    assert planted_in(of_others, site.folder) <= allowed
-    assert bool(allowed) == (rules == "none")
+    leaked = planted_in(of_others, site.folder)
+    assert leaked.keys() <= allowed.keys(), leaked
+    assert bool(allowed) == (rules == "none"), allowed
