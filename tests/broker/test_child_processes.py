@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 import psutil
 import pytest
 
-from tests.actors import DEADLINE_S, Probe, at, in_thread
+from tests.actors import DEADLINE_S, Probe, at, in_thread, wait_until
 from tests.forking_roles import Buffer, in_fork
 from tests.programs import Program, run_program
 
@@ -39,7 +39,13 @@ def edge(folder, url):
 
 
 def worker_of(program):
-    return int(program.line_with("worker ").split()[-1])
+    """Return the id of the worker once it sleeps.
+
+    In a fork of a thread other than the main one, Python can miss a signal that interrupts no system call.
+    """
+    worker = psutil.Process(int(program.line_with("worker ").split()[-1]))
+    wait_until(lambda: worker.status() == psutil.STATUS_SLEEPING)
+    return worker.pid
 
 
 def test_a_child_is_refused_its_parents_connections_and_leaves_them_working(actors, probe, caplog):
