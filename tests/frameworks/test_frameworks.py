@@ -50,7 +50,7 @@ def shards(backend: str, names: list[str], count: int = 1, marks: str = "") -> l
 
 def all_shards() -> Iterator[Any]:
     yield from shards("torch", TOGETHER, marks="not long")
-    yield from shards("torch", TOGETHER, marks="long")
+    yield from shards("torch", TOGETHER, 3, "long")
     for name in NAMES:
         if name == "flax":
             yield from shards("jax", [name])
