@@ -28,13 +28,15 @@ _MOST_BYTES = 64_000_000
 _BLOCK_BYTES = 1 << 20
 
 
-def data_checksum(config: Any, roots: Collection[str] = ()) -> str | None:
+def data_checksum(config: Any, roots: Collection[str] = (), output: str = "") -> str | None:
     """Return a checksum of the data files that a configuration names, or None if none is on this machine.
 
-    These are the paths of its datasets, and any value that is one of the `roots`, or a path below one.
+    These are the paths of its datasets, and any value that is one of the `roots`, or a path below one. The
+    run's own folder `output` may lie below a root, but holds no data.
     """
     paths = data_paths(config)
-    return _checksum_of([*paths, *sorted(_paths_below(roots, config).difference(paths))])
+    others = _paths_below(roots, config) - _paths_below([output] if output else [], config)
+    return _checksum_of([*paths, *sorted(others.difference(paths))])
 
 
 def _paths_below(roots: Collection[str], config: Any) -> set[Path]:

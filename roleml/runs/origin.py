@@ -29,8 +29,10 @@ if TYPE_CHECKING:
 
 _PACKAGES = ("numpy", "scikit-learn", "torch", "torchvision", "transformers", "peft", "xgboost")
 _GIT_TIMEOUT_S = 10.0
-#: An option of a user's own script whose value must not be stored.
-_SECRET_OPTION = re.compile(r"--([\w-]*[-_])?(password|secret|token|api[-_]key)", re.IGNORECASE)
+#: The end of the name of an option whose value must not be stored.
+_SECRET_NAME = "(?:pass|passwd|password|passphrase|pwd|secret|token|key|auth|credentials?)"
+_SECRET_OPTION = re.compile(rf"-[\w.-]*{_SECRET_NAME}", re.IGNORECASE)
+_SECRET_ASSIGNMENT = re.compile(rf"({_SECRET_NAME}=).*", re.IGNORECASE | re.DOTALL)
 #: A line of `top_level.txt`, or the beginning of a package's or a module's line in `RECORD`.
 _TOP_LEVEL = re.compile(r"^(?!__)(\w+)(?:$|/|\.py,|\.[\w.-]*(?:so|pyd),)", re.MULTILINE)
 
@@ -42,14 +44,11 @@ def command_line() -> str:
     name = path.parent.name if path.name == "__main__.py" else path.name
     words = [name]
     for argument in arguments:
-        option, equals, _ = argument.partition("=")
         if _SECRET_OPTION.fullmatch(words[-1]):
             words.append("...")
-        elif equals and _SECRET_OPTION.fullmatch(option):
-            words.append(f"{option}=...")
         else:
-            words.append(argument)
-    return without_passwords(join_words(words))
+            words.append(_SECRET_ASSIGNMENT.sub(r"\1...", without_passwords(argument)))
+    return join_words(words)
 
 
 def versions() -> dict[str, str]:

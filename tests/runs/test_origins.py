@@ -63,6 +63,9 @@ def test_listing_the_imported_packages_does_not_execute_a_lazy_module(tmp_path, 
         ("amqps://me:s3@hub/v?proxy=http%3A%2F%2Fme%3As3%40gate", "amqps://me:...@hub/v?proxy=...%40gate"),
         ("amqps://hub/v?proxy=http%3A%2F%2Fgate", "amqps://hub/v?proxy=http%3A%2F%2Fgate"),
         ("--password s3 --hf-token=s3 --lr 0.1", "--password ... --hf-token=... --lr 0.1"),
+        ("--secret-key s3 --apikey=s3 --passwd s3", "--secret-key ... --apikey=... --passwd ..."),
+        ("db.password=s3 --set=Token=s3=s3 --set lr=0.1", "db.password=... --set=Token=... --set lr=0.1"),
+        ("amqp://me:s3key=s3@hub", "amqp://me:...@hub"),
         ("--max-tokens 9 --password-file a --sign me.key", "--max-tokens 9 --password-file a --sign me.key"),
     ],
 )
@@ -78,6 +81,16 @@ def test_the_checksum_reads_no_path_that_leaves_the_data(tmp_path):
     roots = [str(tmp_path / "data")]
     assert data_checksum({"option": str(tmp_path / "data/inside")}, roots) is not None
     assert data_checksum({"option": str(tmp_path / "data/../outside")}, roots) is None
+
+
+def test_the_checksum_omits_the_output_of_a_run_whose_folder_is_among_the_data(tmp_path):
+    output = tmp_path / "site/runs/1"
+    output.mkdir(parents=True)
+    config = {"readings": str(tmp_path / "readings.txt"), "notes": str(output / "notes.txt")}
+    for path in config.values():
+        Path(path).write_text("text")
+    of_readings = data_checksum({"readings": config["readings"]}, [str(tmp_path)])
+    assert data_checksum(config, [str(tmp_path)], str(output)) == of_readings is not None
 
 
 def test_a_comparison_names_the_packages_and_commits_that_differ():

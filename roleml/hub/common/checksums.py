@@ -32,12 +32,15 @@ def machine_secret(folder: Path) -> str:
     return file.read_text(encoding="utf-8")
 
 
-def site_checksum(configs: Mapping[str, Any], secret: str, data: Collection[str] = ()) -> str | None:
+def site_checksum(
+    configs: Mapping[str, Any], secret: str, data: Collection[str] = (), output: str = ""
+) -> str | None:
     """Return the checksum of the files that the actors of a machine read, or None if they name none.
 
-    `data` are paths of the machine. They count wherever a role gets them, and not only in a dataset.
+    `data` are paths of the machine. They count wherever a role gets them, and not only in a dataset. Paths
+    in the run's folder `output` do not.
     """
-    if not secret or (plain := data_checksum(configs, data)) is None:
+    if not secret or (plain := data_checksum(configs, data, output)) is None:
         return None
     return hmac.digest(secret.encode(), plain.encode(), "sha256").hex()[:8]
 
@@ -55,9 +58,15 @@ class PartChecksum:
     """The checksum of a site's data in one run. A change remains known, even if it is undone later."""
 
     def __init__(
-        self, folder: Path, configs: Mapping[str, Any], secret: str, data: Collection[str] = ()
+        self,
+        folder: Path,
+        configs: Mapping[str, Any],
+        secret: str,
+        data: Collection[str] = (),
+        output: str = "",
     ) -> None:
         self._data = data
+        self._output = output
         self._first = folder / "first-checksum"
         self._other = folder / "other-checksum"
         self._configs = configs
@@ -65,7 +74,7 @@ class PartChecksum:
 
     def __call__(self) -> str | None:
         """Read the data again. Return the checksum of their first change, or else the one they began with."""
-        now = site_checksum(self._configs, self._secret, self._data) or ""
+        now = site_checksum(self._configs, self._secret, self._data, self._output) or ""
         if not exists(self._first):
             replace_text(self._first, now)
         elif not self.has_changed and now != self._first.read_text(encoding="utf-8"):
