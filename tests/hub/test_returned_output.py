@@ -232,6 +232,44 @@ def test_output_outlasts_restarts_of_the_hub_and_the_site_and_lost_answers(lab):
     assert [each.name for each in (lab.folder / "returned").iterdir()] == ["1"]
 
 
+def test_a_restarted_hub_knows_which_absent_site_has_unsent_output(lab):
+    def check_in():
+        lab.state.schedule.check_in("north", CheckIn(sending=lab.machine.parts.sending()), lab.state.now())
+        lab.hub._bookkeeper.advance(has_news=False)
+
+    def absent_senders_after_restart():
+        lab.start_hub()
+        return run_view(lab.state.schedule, lab.ticket, 0).sending_later
+
+    lab.begin()
+    run_requests.stop_run(lab.state, "alice", 1)
+    lab.end()
+    check_in()
+    assert absent_senders_after_restart() == ["north"]
+    lab.send()
+    check_in()
+    assert absent_senders_after_restart() == []
+
+
+def test_prints_that_the_hub_cannot_store_cost_no_later_output(lab):
+    results = lab.begin(max_files_mb=0.001)
+    obstacle = lab.folder / "returned/1/prints.jsonl"
+    obstacle.mkdir(parents=True)
+    lab.process.print(b"lost\n")
+    lab.send()
+    obstacle.rmdir()
+    lab.process.print(b"later\n")
+    for name, nbytes in {"large": 2000, "small": 1}.items():
+        (results / name).write_bytes(bytes(nbytes))
+    lab.end()
+    lab.send()
+    assert lab.prints() == [("w1", "later")]
+    assert lab.files().keys() == {"prints.jsonl", "versions.jsonl", "sites/w1/small"}
+    (warning,) = lab.warnings()
+    assert "the hub cannot store all of its output" in warning
+    assert f"not fetched from {results}: 1 file" in warning
+
+
 def test_files_above_the_limit_stay_and_the_run_says_where(lab):
     results = lab.begin(max_files_mb=0.001)
     for name, nbytes in {"large": 900, "small": 200, "tiny": 1}.items():

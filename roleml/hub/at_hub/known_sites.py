@@ -13,7 +13,7 @@ _PAUSE_PER_SITE_S = 0.01
 
 
 class KnownSites:
-    """A copy of the members' labels and users, for `State`.
+    """A copy of the members' labels, users and unsent output, for `State`.
 
     In a large fleet, it may lag. After a restart, a site that it lacks counts as invited until it checks in.
     """
@@ -23,6 +23,7 @@ class KnownSites:
         self._copied = -math.inf
         self.labels: dict[str, list[str]] = {}
         self.works_for: dict[str, list[str] | None] = {}
+        self.sending: dict[str, dict[str, str]] = {}
 
     def update(self, now: float) -> bool:
         """Replace the copy if it is outdated and that is due. Return True if it was replaced."""
@@ -35,4 +36,5 @@ class KnownSites:
         self._copied = now
         self.labels = {name: each.told.labels for name, each in members.items()}
         self.works_for = {name: each.told.works_for for name, each in members.items()}
+        self.sending = {name: each.told.sending for name, each in members.items() if each.told.sending}
         return True

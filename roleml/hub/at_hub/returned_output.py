@@ -72,7 +72,7 @@ class ReturnedOutput:
         with self._storing(machine, token) as (ticket, _):
             self._last_times.pop((machine, token), None)
             if remark:
-                self._set_remark(ticket, machine, remark)
+                self._add_remark(ticket, machine, remark)
             if packages:
                 self._append(ticket, VERSIONS, [json.dumps({"machine": machine, "versions": packages})])
         return bool(remark)
@@ -96,7 +96,7 @@ class ReturnedOutput:
                 try:
                     check_new_files([piece.name])
                 except ValueError as error:
-                    self._set_remark(ticket, machine, f"a file is not fetched: {error}")
+                    self._add_remark(ticket, machine, f"a file is not fetched: {error}")
                 else:
                     _store_piece(piece, file, drafts)
 
@@ -104,7 +104,7 @@ class ReturnedOutput:
     def _storing(self, machine: str, token: str) -> Iterator[tuple[Ticket, str]]:
         """Yield the run with a token, and the machine's actor in it, which is empty for the hub.
 
-        If the block fails, the machine sends no more, so the run gets a warning.
+        If the block fails, the machine does not repeat the message, so the run gets a warning.
         """
         with self._hub.returning:
             ticket, actor = self._find_place(machine, token)
@@ -112,7 +112,7 @@ class ReturnedOutput:
                 yield ticket, actor
             except (OSError, CallerError) as error:
                 reason = (error.strerror or explain(error)) if isinstance(error, OSError) else str(error)
-                self._set_remark(ticket, machine, f"the hub cannot store all of its output: {reason}")
+                self._add_remark(ticket, machine, f"the hub cannot store all of its output: {reason}")
                 raise CallerError(f"the hub cannot store it: {reason}") from error
 
     def _find_place(self, machine: str, token: str) -> tuple[Ticket, str]:
@@ -134,9 +134,14 @@ class ReturnedOutput:
             require(opened.tell() + len(text) <= most_bytes, f"{name} has reached its limit")
             opened.write(text)
 
-    def _set_remark(self, ticket: Ticket, machine: str, remark: str) -> None:
-        with self._hub.lock:  # the stored copy of the ticket shares the dictionary
-            ticket.output_remarks = {**ticket.output_remarks, machine: shortened(remark, LONGEST_NOTE)}
+    def _add_remark(self, ticket: Ticket, machine: str, remark: str) -> None:
+        """Add a remark to the earlier ones on a machine's output, unless they have it already."""
+        remark = shortened(remark, LONGEST_NOTE)
+        with self._hub.lock:
+            earlier = ticket.output_remarks.get(machine, "")
+            if remark not in earlier:
+                text = shortened(f"{remark}; {earlier}" if earlier else remark, 2 * LONGEST_NOTE)
+                ticket.output_remarks = {**ticket.output_remarks, machine: text}  # its stored copy shares it
 
 
 def _store_piece(piece: FilePiece, file: Path, drafts: Path) -> None:

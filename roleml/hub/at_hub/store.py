@@ -43,6 +43,8 @@ class State:
     works_for: dict[str, list[str] | None] = field(default_factory=dict)
     #: see `Deliveries.latest_time`
     latest_offer_time: float = 0.0
+    #: `CheckIn.sending` of each site that has unsent output
+    sending: dict[str, dict[str, str]] = field(default_factory=dict)
 
 
 class Place(Protocol):

@@ -107,7 +107,8 @@ class Courier:
         is_complete = box.is_complete  # before the prints are read, so that the last ones are among them
         lines, position = box.unsent_prints(MESSAGE_BYTES)
         if lines:
-            self._call_hub("add-prints", {"token": token, "lines": [dict(vars(line)) for line in lines]})
+            with suppress(CallerError):  # the hub warns of the gap, and may have room for the rest
+                self._call_hub("add-prints", {"token": token, "lines": [dict(vars(line)) for line in lines]})
             progress.sent_bytes += sum(len(line.text.encode()) for line in lines)
             box.mark_sent(position)
         elif not is_complete:
