@@ -21,7 +21,7 @@ from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.sweep_ledger import Entry, SweepLedger, checksums_of
 from roleml.hub.at_user.sweep_queue import SweepQueue
 from roleml.hub.common.login import user_login
-from roleml.hub.common.messages import OPEN
+from roleml.hub.common.messages import OPEN, RunView
 from roleml.hub.common.status_text import state_and_refusals
 from roleml.hub.common.submission import Submission
 from roleml.runs.compare.differences import canonical_json, differences, relevant_settings
@@ -288,12 +288,13 @@ class _Sweep:
 
     def _collect(self) -> None:
         """Queue and download the pending runs, and print a line for each."""
+        self._collect_late_output()
         pending = self._pending()
         for position, (name, view) in enumerate(self._queue.collect(pending), 1):
             run = self._plans[name].run
             head = f"{position}/{len(pending)} {name} (run {view.number})"
             if run.done:
-                self._say(head)
+                self._say(head, *_output_warnings(view))
             elif view.state == "finished":
                 self._say(f"{head} has finished, but the hub no longer has its files")
             else:
@@ -302,6 +303,24 @@ class _Sweep:
         for plan in self._plans.values():
             if plan.run.done:
                 plan.run.save_options()  # this sweep may have another order
+
+    def _collect_late_output(self) -> None:
+        """Download again the complete runs whose sites had not sent all their prints and files."""
+        complete = {name: self._entries[name] for name, plan in self._plans.items() if plan.run.done}
+        late = {name: entry for name, entry in complete.items() if entry.lacks_output}
+        if late:
+            for name, view in self._queue.collect_late_output(late):
+                self._say(f"{name} (run {view.number}) is downloaded again", *_output_warnings(view))
+
+
+def _output_warnings(view: RunView) -> list[str]:
+    """Return the lines that say what the folder of a finished run lacks."""
+    lines = [f"warning: {each}" for each in view.output_warnings]
+    if view.sending_later:
+        lines.append(
+            f"to get the remaining output of {some_of(view.sending_later)}, repeat this command later"
+        )
+    return lines
 
 
 def _require_one_version(entries: Sequence[Entry]) -> None:

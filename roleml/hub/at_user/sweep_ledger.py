@@ -48,6 +48,8 @@ class Entry:
     origin: Origin | None = None
     #: True once the run has ended, and its folder has all that the hub had of it
     is_collected: bool = False
+    #: True if a site was away with unsent prints or files at the last download
+    lacks_output: bool = False
 
 
 @dataclass

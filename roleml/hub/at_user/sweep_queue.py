@@ -149,12 +149,25 @@ class SweepQueue:
                 if entry.digest in views and views[entry.digest].state not in OPEN
             }
             for name, view in ended.items():
-                if self._unless_gone(view, partial(self._download, name, view)):
-                    pending.pop(name).is_collected = True
+                if latest := self._unless_gone(view, partial(self._download, name, view)):
+                    entry = pending.pop(name)
+                    entry.is_collected = True
+                    entry.lacks_output = bool(latest.sending_later)
                     self._ledger.save()
-                    yield name, view
+                    yield name, latest
             if not ended and not self._sent:
                 self._await_next_end(views.values())
+
+    def collect_late_output(self, entries: Mapping[str, Entry]) -> Iterator[tuple[str, RunView]]:
+        """Update the folders of collected runs that the hub still has. Yield the name and state of each."""
+        views = self.find([entry.digest for entry in entries.values()])
+        for name, entry in entries.items():
+            view = views.get(entry.digest)
+            latest = view and self._unless_gone(view, partial(self._fetch, view, self._ledger.folder / name))
+            entry.lacks_output = bool(latest and latest.sending_later)
+            self._ledger.save()
+            if latest:
+                yield name, latest
 
     def _fill_free_places(self, unsent: list[Entry]) -> int:
         """Send as many of the runs as the hub takes, and return their number."""
@@ -219,11 +232,11 @@ class SweepQueue:
 
         self._unless_gone(oldest, wait)
 
-    def _download(self, name: str, view: RunView) -> None:
-        """Replace the folder of a run that has ended. Readers never see half a download."""
+    def _download(self, name: str, view: RunView) -> RunView:
+        """Replace the folder of a run that has ended, and return its state. Readers never see half of it."""
         folder = self._ledger.folder / name
         draft = self._ledger.empty_download_folder()
-        if view.state != DELETED and self._has_files(view):
+        if self._has_files(view):
             if not view.notes:  # the command that has sent the run may have been killed
                 self._send_notes(self._ledger.contents.runs[name], view.number)
             view, _ = fetch(self._client, view.number, draft, say=self._say)
@@ -234,21 +247,27 @@ class SweepQueue:
         move(draft, folder)
         if holds_run(folder):
             write_page(StoredRun.read(folder))  # it names the folder
+        return view
+
+    def _fetch(self, view: RunView, folder: Path) -> RunView | None:
+        """Download a run into its existing folder. Return its state, or None if the hub has no files."""
+        return fetch(self._client, view.number, folder, say=self._say)[0] if self._has_files(view) else None
 
     def _has_files(self, view: RunView) -> bool:
+        if view.state == DELETED:
+            return False
         return self._client.ask("read-file", number=view.number, name=RUN, offset=0) is not None
 
-    def _unless_gone(self, view: RunView, action: Callable[[], object]) -> bool:
-        """Do something with a run. Return False if that fails because the run has just left the hub."""
+    def _unless_gone[T](self, view: RunView, action: Callable[[], T]) -> T | None:
+        """Return the result of an action on a run, or None if it fails because the run has left the hub."""
         try:
-            self._patiently(action)
+            return self._patiently(action)
         except CommandError:
             self._unlisted.pop(view.digest, None)
             now = self.find([view.digest]).get(view.digest)
             if view.state == DELETED or (now is not None and now.state != DELETED):
                 raise
-            return False
-        return True
+            return None
 
     def _patiently[T](self, action: Callable[[], T]) -> T:
         """Repeat an action until the hub is online."""

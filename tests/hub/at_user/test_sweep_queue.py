@@ -15,7 +15,8 @@ from roleml.federated import train
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.sweep_ledger import SweepLedger
 from roleml.hub.at_user.sweep_queue import SweepQueue
-from roleml.hub.common.messages import HUB, OPEN
+from roleml.hub.common.messages import HUB, OPEN, CheckIn
+from roleml.hub.common.returned import SENDS_FILES
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.status_text import run_table
 from roleml.hub.common.submission import Submission
@@ -247,6 +248,37 @@ def test_a_download_that_is_killed_leaves_no_half_and_no_second_copy(lab, monkey
         assert (FOLDER / "seed=0").exists() == (step == "sweep_queue.write_page")
     lab.sweep()
     assert sorted(path.name for path in FOLDER.iterdir()) == ["hub-sweep.json", "seed=0"]
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_the_same_command_collects_the_output_of_a_site_that_was_away(lab, is_deleted):
+    hub = lab.place.hub.roles[HUB]._hub
+
+    def lose_site_and_end():
+        ticket = hub.schedule.tickets[lab.end_oldest()]
+        with hub.lock:
+            hub.schedule.check_in("pi1", CheckIn(sending={ticket.token: SENDS_FILES}), hub.now())
+            hub.schedule.lose("pi1", hub.now())
+            ticket.hosts = {"w1": "pi1"}
+            ticket.output_remarks = {"pi2": "a large file stays"}
+
+    lab.while_waiting = lose_site_and_end
+    text = lab.sweep("--set", "x=1")
+    assert "warning: pi2: a large file stays" in text
+    assert "to get the remaining output of pi1, repeat this command later" in text
+    (folder,) = FOLDER.glob("x=1*")
+    (folder / "own.txt").write_text("the user's")
+    (hub.returned_folder_of(1) / "sites/w1").mkdir(parents=True)
+    (hub.returned_folder_of(1) / "sites/w1/late.txt").write_text("late")
+    with hub.lock:
+        hub.schedule.check_in("pi1", CheckIn(), hub.now())
+    if is_deleted:
+        lab.place.carol.ask("delete-run", number=1)
+    assert "repeat this command" not in lab.sweep("--set", "x=1")
+    assert (folder / "sites/w1/late.txt").exists() != is_deleted
+    assert (folder / "own.txt").exists()
+    assert "downloaded again" not in lab.sweep("--set", "x=1")
+    assert lab.tables == [[1]] * 3
 
 
 def test_ctrl_c_names_the_command_that_stops_the_queued_runs(lab):
