@@ -26,7 +26,11 @@ from tests.programs import Program, run_program
 PROMPT, COUNT = "The history of the city began when", 12
 MODEL = "distilbert/distilgpt2"
 RL = str(EXAMPLES_FOLDER / "rl" / "config.yaml")
-SEEDS = [3, pytest.param(100, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
+#: A hundred seeds, in five sweeps. On a slow and busy machine, each seed takes almost a minute.
+SEEDS = [
+    pytest.param(range(first, first + 20), id=f"{first}-{first + 19}", marks=pytest.mark.timeout(2400))
+    for first in range(0, 100, 20)
+]
 STUCK_CENTRE = """
 import time
 
@@ -88,12 +92,12 @@ def sweep_with_crashes(folder, config, devices, seeds):
     content["experiment"] |= {"devices": {".*": {**devices, "latency_ms": [50, 300]}}, "clock": "virtual"}
     content["experiment"]["actor"] = {"checkpoint": "$run/checkpoints", "src": str((folder / config).parent)}
     (folder / "crashes.json").write_text(json.dumps(content), encoding="utf-8")
-    command = ("roleml", "sweep", "crashes.json", "--seeds", str(seeds), "--strict", "-o", "sweep")
-    with Program(folder, *command) as sweep:
-        for _ in range(seeds):
+    flags = ("--seed", str(seeds.start), "--seeds", str(len(seeds)), "--strict", "-o", "sweep")
+    with Program(folder, "roleml", "sweep", "crashes.json", *flags) as sweep:
+        for _ in seeds:
             sweep.line_with("seed=")
         assert sweep.end() == 0, sweep.text
-    return [folder / "sweep" / f"seed={seed}" for seed in range(seeds)]
+    return [folder / "sweep" / f"seed={seed}" for seed in seeds]
 
 
 def crashed_actors(runs):
