@@ -15,7 +15,7 @@
 #
 # All targets install the versions in constraints.txt. `make update` updates them.
 #
-# The times of `unit`, `check` and `test` are those of two cores, after the installation.
+# The times of `unit`, `check`, `test` and `test-long` are those of two cores, after the installation.
 
 # The first of these that runs. The search leaves this folder, where pyenv would insist on the version in .python-version.
 ifndef PYTHON
@@ -68,7 +68,7 @@ test-system: $(VENV)/.compiled broker browser bubblewrap prometheus node ## the 
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "system and not long" $(ARGS)
 
 # Some of these tests may take 2,400 seconds, so the last limit of pyproject.toml would come too early.
-test-long: $(VENV)/.compiled broker browser bubblewrap prometheus node ## weekly, and before a release: long scenarios, the further rows of large matrices, and upgrades from older releases (25 to 50 minutes)
+test-long: $(VENV)/.compiled broker browser bubblewrap prometheus node ## weekly, and before a release: long scenarios, the further rows of large matrices, and upgrades from older releases (over two hours)
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m long -o faulthandler_timeout=2800 $(ARGS)
 
 # The linters run beside pytest. If one of the two fails, the other still runs. The output of the linters comes last, and
