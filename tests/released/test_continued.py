@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from roleml import __version__, federated
-from roleml.experiments.short_form.earlier.resumed_run import ResumedRun
 from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.finding import runs_in
 from roleml.runs.reading.reader import Reader
@@ -266,16 +265,25 @@ def test_a_sweep_and_a_server_optimiser_continue_under_another_version_number(pa
 
 
 @pytest.mark.long
-def test_this_version_and_the_last_pre_release_continue_a_run_in_turns(package_of, tmp_path):
+def test_a_run_continues_although_the_last_pre_release_has_refused_its_checkpoints(package_of, tmp_path):
     def train(package, rounds, name):
         section = f"model: mlp, data: digits, rounds: {rounds}, checkpoint: saved-{name}, resume: true"
         (tmp_path / "study.yaml").write_text(f"federated: {{{section}}}")
         arguments = ("simulate", "study.yaml", "--output", name)
-        code, output = run_program(tmp_path, "roleml", *arguments, PYTHONPATH=package_of(package))
+        return run_program(tmp_path, "roleml", *arguments, PYTHONPATH=package_of(package))
+
+    def loss_after(rounds, name):
+        code, output = train(None, rounds, name)
         assert code == 0, output
         return read_run(tmp_path / name).run.result["test_loss"]
 
-    for rounds, package in enumerate([None, "2fab5f2", None, None], start=1):
-        loss = train(package, rounds, "turns")
-        assert ResumedRun.read(tmp_path / "saved-turns").decisions.is_old == (rounds > 1)
-    assert loss == train(None, 4, "whole")
+    def checkpoints():
+        return {file: file.read_bytes() for file in tmp_path.glob("saved-turns/*.checkpoint")}
+
+    loss_after(1, "turns")
+    saved = checkpoints()
+    code, output = train("2fab5f2", 2, "turns")
+    assert code == 1
+    assert "is not a checkpoint that this version of RoleML reads" in output
+    assert checkpoints() == saved != {}
+    assert loss_after(4, "turns") == loss_after(4, "whole")
