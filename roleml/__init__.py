@@ -11,7 +11,7 @@ from roleml import legacy
 
 __all__ = ["LOG_LEVEL_INTERNAL", "__version__"]
 
-__version__ = "2.0.0.dev0"
+__version__ = "2.1.0.dev0"
 
 #: Below DEBUG: internal messages of the runtime (subscriptions, presence, envelopes).
 LOG_LEVEL_INTERNAL = 5

@@ -1,6 +1,6 @@
 """The rate and the CPU time of events over RabbitMQ, in this checkout of RoleML and in another one.
 
-    git worktree add ../released 155d7468
+    git worktree add ../released a060bcd8
     python -m benchmarks.messaging.event_rates ../released
 
 Each checkout has a source and a subscriber in processes of their own. The checkouts take turns on one broker.

@@ -1,6 +1,6 @@
 """A warm call of `train`, and the five models from papers, in this checkout of RoleML and in another one.
 
-    git worktree add ../released 155d7468
+    git worktree add ../released a060bcd8
     python -m benchmarks.simulations.beside_checkout ../released
 
 The checkouts take turns, each in a new process. A ratio below 1 means that this one is quicker.

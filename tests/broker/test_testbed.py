@@ -12,7 +12,7 @@ import pytest
 
 from tests.programs import Program
 from tests.released.conftest import package_of  # noqa: F401  # a fixture
-from tests.released.releases import LAST_RELEASE
+from tests.released.releases import RELEASE_1_5_0
 
 pytestmark = pytest.mark.broker
 
@@ -236,7 +236,7 @@ def test_boards_of_another_major_release_are_named_before_anything_changes(
     lab = Lab(tmp_path, broker_url, stack)
     lab.write_code(factor=1)
     lab.boot("conductor", "server", "board2")
-    lab.boot("board1", "board3", PYTHONPATH=package_of(LAST_RELEASE))
+    lab.boot("board1", "board3", PYTHONPATH=package_of(RELEASE_1_5_0))
     file = lab.write_run(rate=1)
     for command in ("configure", "attach"):
         lab.boot("conductor")
@@ -247,7 +247,7 @@ def test_boards_of_another_major_release_are_named_before_anything_changes(
     lab.boot("conductor", "board1", "board3")
     lab.type(f"configure {file}")
     weight = lab.fit()
-    lab.boot("board1", PYTHONPATH=package_of(LAST_RELEASE))
+    lab.boot("board1", PYTHONPATH=package_of(RELEASE_1_5_0))
     lab.programs["conductor"].line_with("cannot deploy the roles of board1")
     lab.boot("board1")
     lab.programs["conductor"].line_with("deployed the roles of board1 again")

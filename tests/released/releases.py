@@ -26,5 +26,8 @@ RELEASES = (
     "701e8d16",
     "de07fb43",
     "155d7468",
+    "a060bcd8",
 )
 LAST_RELEASE = RELEASES[-1]
+#: the last release with another major number, whose machines are refused
+RELEASE_1_5_0 = "155d7468"

@@ -7,7 +7,7 @@ import pytest
 from roleml.hub.common.submission import MAJOR_RELEASE, Study
 from tests.hub.world import write
 from tests.programs import run_program
-from tests.released.releases import LAST_RELEASE
+from tests.released.releases import RELEASE_1_5_0
 
 MODEL = """
 from roleml.library.models.sklearn import MLPClassifierModel
@@ -45,7 +45,7 @@ def test_a_simulation_resumes_once_it_has_a_mode(tmp_path, package_of):
         return run_program(tmp_path, *words, PYTHONPATH=package_of(version))
 
     (tmp_path / "mine.py").write_text(MODEL)
-    code, said = simulate(rounds=2, version=LAST_RELEASE)
+    code, said = simulate(rounds=2, version=RELEASE_1_5_0)
     assert code == 0, said
     code, said = simulate("--resume", rounds=3, mode="max")
     assert code == 0, said

@@ -1,4 +1,4 @@
-"""The last release has another major number, and is refused by name. Its stored submissions still work."""
+"""Release 1.5.0 has another major number, and is refused by name. Its stored submissions still work."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.broker.fixtures import vhost_on
 from tests.hub.sites import network_run, schema, write_tables
 from tests.hub.world import world_on, write
 from tests.programs import Program, run_program
-from tests.released.releases import LAST_RELEASE
+from tests.released.releases import RELEASE_1_5_0
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ def test_the_doctor_names_an_actor(tmp_path, managed_node, package_of, capsys):
     with vhost_on(managed_node) as vhost:
         url = managed_node.url(vhost=vhost)
         (tmp_path / "old.yaml").write_text(json.dumps({"name": "veteran", "broker": url, "roles": {}}))
-        with Program(tmp_path, "roleml", "run", "old.yaml", PYTHONPATH=package_of(LAST_RELEASE)) as old:
+        with Program(tmp_path, "roleml", "run", "old.yaml", PYTHONPATH=package_of(RELEASE_1_5_0)) as old:
             old.line_with("is READY")
             wait_until(doctor_names_the_actor, 60)
 
@@ -54,11 +54,11 @@ def test_a_run_begins_without_an_old_site_and_an_old_user_cannot_submit(
         for name, table in [("north", "north"), ("south", "south"), ("west", "north")]:
             world.configure(name, data={"patients": f"{table}.csv"})
         world.start_all("hub", "north", "south")
-        world.start("west", PYTHONPATH=package_of(LAST_RELEASE))
+        world.start("west", PYTHONPATH=package_of(RELEASE_1_5_0))
         world.until(lambda: "west runs RoleML 1.5.0" in world.log("west"))
 
         command = ("roleml", "submit", "study.yaml", "--broker", world.urls["alice"])
-        code, said = run_program(tmp_path, *command, PYTHONPATH=package_of(LAST_RELEASE))
+        code, said = run_program(tmp_path, *command, PYTHONPATH=package_of(RELEASE_1_5_0))
         assert code == 2, said
         assert "alice runs RoleML 1.x or earlier; upgrade it to 2.0 or later" in said
         view = world.ended(world.submit(file, signed=False))
@@ -72,7 +72,7 @@ def test_an_old_hub_is_named_and_refuses_a_run_that_the_broker_has_stored_for_it
 ):
     file = write(tmp_path / "study.yaml", network_run(rounds=1))
     with world_on(broker_node, broker_vhost, tmp_path, ["north"]) as world:
-        world.start("hub", PYTHONPATH=package_of(LAST_RELEASE))
+        world.start("hub", PYTHONPATH=package_of(RELEASE_1_5_0))
         world.until(lambda: "stands by" in world.log("hub"))
         invitation = write(tmp_path / "north.invitation", {"broker": world.urls["north"]})
         assert main(["doctor", str(invitation)]) == 1
@@ -95,7 +95,7 @@ def test_a_stored_submission_keeps_its_fleet_and_its_signed_bytes(tmp_path, pack
     training = {"model": "mlp", "data": "patients", "schema": schema(), "per_round": 2}
     write(tmp_path / "study.yaml", {"federated": training, "fleet": fleet})
     (tmp_path / "pack.py").write_text(PACK)
-    code, said = run_program(tmp_path, "pack", PYTHONPATH=package_of(LAST_RELEASE))
+    code, said = run_program(tmp_path, "pack", PYTHONPATH=package_of(RELEASE_1_5_0))
     assert code == 0, said
     packed = (tmp_path / "packed").read_bytes()
     submission = Submission.unpack(packed)

@@ -46,6 +46,7 @@ KNOWN_SCORES = {
     "701e8d16": ("701e8d1/runs/live-complete", "1.178"),
     "de07fb43": ("de07fb4/runs/marked-complete", "0.9618"),
     "155d7468": ("155d746/runs/watch-fetched", "7.158"),
+    "a060bcd8": ("a060bcd/runs/whole", "0.8125"),
 }
 #: styles, scripts, a line that 8cd27e4 does not have, the version in the caveat on FedBN's two rounds, the
 #: default limit of an open run's final test (only shown for a larger fleet), and what no release shows: the

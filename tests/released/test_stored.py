@@ -101,6 +101,7 @@ OPENED = [
     ("de07fb4", "marked registered failures"),
     ("de07fb4", "predictors pickles export keras reports delivered"),
     ("155d746", "results paused sweep module conductor delivered"),
+    ("a060bcd", "values conductor paused known_rows listing sweep"),
 ]
 OPENED_WITH_SECRETS = [
     ("5c1518a", "keys hub"),
@@ -112,6 +113,7 @@ OPENED_WITH_SECRETS = [
     ("701e8d1", "audit_logs hub"),
     ("de07fb4", "hub"),
     ("155d746", "audits hub"),
+    ("a060bcd", "hub"),
 ]
 
 

@@ -1,4 +1,4 @@
-"""A sweep that the last release has begun gets further seeds, with the defaults with which it began."""
+"""A sweep that 1.5.0 has begun gets further seeds, with the defaults with which it began."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from roleml import federated
 from tests.hub.world import write
 from tests.programs import run_program
-from tests.released.releases import LAST_RELEASE
+from tests.released.releases import RELEASE_1_5_0
 
 DETECTOR = {"data": "log.csv", "target": False, "window": 4, "series": "machine", "time_column": "time"}
 
@@ -30,7 +30,7 @@ def test_it_keeps_its_complete_runs(tmp_path, package_of, options):
         assert code == 0, said
         return (tmp_path / "swept/seed=0/outcome.json").read_bytes()
 
-    assert sweep("1", LAST_RELEASE) == sweep("2", None)
+    assert sweep("1", RELEASE_1_5_0) == sweep("2", None)
     assert "calibrate" not in (tmp_path / "swept/seed=1/config.yaml").read_text()
 
 
@@ -50,7 +50,7 @@ def test_it_keeps_its_class_order_its_weights_and_its_outliers(tmp_path, package
     rows = "".join(f"{value},{'well' if row % 5 else 'ill'}\n" for row, value in enumerate(heat))
     (tmp_path / "rows.csv").write_text("heat,state\n" + rows)
     write(tmp_path / "run.yaml", {"federated": {"data": "rows.csv", "clients": 2, "rounds": 1, **model}})
-    for seeds, version in (("1", LAST_RELEASE), ("2", None)):
+    for seeds, version in (("1", RELEASE_1_5_0), ("2", None)):
         words = ("roleml", "sweep", "run.yaml", "--seeds", seeds, "-o", "swept")
         code, said = run_program(tmp_path, *words, PYTHONPATH=package_of(version))
         assert code == 0, said

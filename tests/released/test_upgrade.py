@@ -1,4 +1,4 @@
-"""A hub and its sites are upgraded from the last release in the middle of a run, as the manual says."""
+"""A hub and its sites are upgraded from 1.5.0 in the middle of a run, as the manual says."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from tests.actors import wait_until
 from tests.programs import ROOT, run_program
-from tests.released.releases import LAST_RELEASE
+from tests.released.releases import RELEASE_1_5_0
 from tests.released.upkept_study import DEADLINE_S, Study, blocks_by_heading
 
 pytestmark = [pytest.mark.long, pytest.mark.broker, pytest.mark.timeout(900)]
@@ -98,7 +98,7 @@ def begin_run(study, package, fleet, rounds=ROUNDS):
 
 def test_a_run_goes_on_without_an_old_site_until_its_upgrade(broker_server, package_of):
     with Study(broker_server) as study:
-        upgrade = begin_run(study, package_of(LAST_RELEASE), "{at_least: 2, wait_s: 5}", rounds=1000)
+        upgrade = begin_run(study, package_of(RELEASE_1_5_0), "{at_least: 2, wait_s: 5}", rounds=1000)
         upgrade.hub()
         checkpoints = upgrade.checkpoints("west")
         upgrade.site("north")
@@ -115,7 +115,7 @@ def test_a_run_goes_on_without_an_old_site_until_its_upgrade(broker_server, pack
 @pytest.mark.parametrize("hub_is_first", [True, False], ids=["hub first", "hub last"])
 def test_a_run_finishes_from_its_checkpoints(broker_server, package_of, hub_is_first):
     with Study(broker_server) as study:
-        upgrade = begin_run(study, package_of(LAST_RELEASE), "{at_least: 3}")
+        upgrade = begin_run(study, package_of(RELEASE_1_5_0), "{at_least: 3}")
         if hub_is_first:
             upgrade.hub()
         else:
@@ -128,7 +128,7 @@ def test_a_run_finishes_from_its_checkpoints(broker_server, package_of, hub_is_f
             time.sleep(QUIET_S)  # the processes that the sites have begun for the run are still there
             assert len(upgrade.rounds()) == finished
             assert "north runs RoleML 1.5.0" in study.type("roleml runs --broker study/alice.invitation")
-            code, said = upgrade.submit(package_of(LAST_RELEASE))
+            code, said = upgrade.submit(package_of(RELEASE_1_5_0))
             assert (code, "alice runs RoleML 1.x or earlier; upgrade it to 2.0" in said) == (2, True), said
             for position, name in enumerate(SITES):
                 assert upgrade.named_as_old() == SITES[position:]

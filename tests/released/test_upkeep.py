@@ -1,4 +1,4 @@
-"""The manual's page on upkeep, on one study that begins with the last release, and trains after each step."""
+"""The manual's page on upkeep, on one study that begins with 1.5.0, and trains after each step."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from roleml.messaging.rabbitmq.private import authority
 from tests.actors import wait_until
 from tests.cli.test_prometheus_hub import by_label, scrape
 from tests.programs import ROOT, Program, run_program
-from tests.released.releases import LAST_RELEASE
+from tests.released.releases import RELEASE_1_5_0
 from tests.released.upkept_study import DEADLINE_S, PAGE, Study
 from tests.shown_output import assert_output_of
 
@@ -21,7 +21,7 @@ from tests.shown_output import assert_output_of
 def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of, monkeypatch):
     with Study(broker_server) as study:
         (study.home / "rules.yaml").write_text("approve: false")
-        study.package = package_of(LAST_RELEASE)
+        study.package = package_of(RELEASE_1_5_0)
         study.set_up("north,south")
         study.join("north")
         study.join("south")
