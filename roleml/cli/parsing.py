@@ -11,7 +11,6 @@ import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NoReturn
 
-from roleml.cli import abbreviations
 from roleml.shared.output import fitted
 from roleml.shared.printable import printable, without_passwords
 from roleml.shared.suggestions import did_you_mean, nearest, row_filter_advice
@@ -87,12 +86,12 @@ class Parser(argparse.ArgumentParser):
             if self.__commands is not None and not word.startswith("-"):
                 self.__check_command(word)
                 break  # the other words are for the parser of that command
-            flag, equals, value = word.partition("=")
+            flag, _, value = word.partition("=")
             if not _FLAG.fullmatch(flag) or word[:2] in flags:  # such as -j16
                 continue
             if any(each.startswith(flag) for each in flags):
-                words[at] = self.__in_full(flag, flags) + equals + value
-            elif not (wants_help or " " in value):  # argparse takes a word with a space for a value
+                continue
+            if not (wants_help or " " in value):  # argparse takes a word with a space for a value
                 given = [word, *(each for each in words[at + 1 : at + 2] if not each.startswith("-"))]
                 self.error(f"unrecognized arguments: {' '.join(given)}{self.__hint(flag, flags)}")
         return super().parse_known_args(words, namespace)
@@ -108,20 +107,10 @@ class Parser(argparse.ArgumentParser):
             hint = did_you_mean(word, commands) or f"; '{self.prog} --help' lists the commands"
             self.error(f"unknown command {word!r}{hint}")
 
-    def __in_full(self, word: str, flags: Sequence[str]) -> str:
-        """Return the flag that a word stands for. If several fit, return the word: argparse names them."""
-        if word in flags or not word.startswith("--"):
-            return word
-        fitting = [flag for flag in flags if flag.startswith(word)]
-        meant = abbreviations.meaning(self.prog, word) or (fitting[0] if len(fitting) == 1 else word)
-        if meant != word and abbreviations.is_released(word):
-            text = f"{self.prog}: {word} is an option of another command; here, it is short for {meant}"
-            print(fitted(text, sys.stderr), file=sys.stderr)
-        return meant
-
     def __hint(self, word: str, flags: Sequence[str]) -> str:
         name = word.lstrip("-")
-        if self.__commands is not None and abbreviations.is_released(word):
+        commands = () if self.__commands is None else self.__commands.choices.values()
+        if any(word in command.flags() for command in commands):
             return f"; write it after the command, as in '{self.prog} {self.__commands.metavar} {word}'"
         if self.reads_tables and (advice := row_filter_advice(name)):
             return advice

@@ -180,39 +180,22 @@ def usage_error(capsys: pytest.CaptureFixture[str], *words: str) -> str:
 
 
 @pytest.mark.parametrize("command", ["train", "data"])
-@pytest.mark.parametrize("flag", ["--valid", "--val", "--validation"])
-@pytest.mark.parametrize(
-    "ranges",
-    [
-        "{load: [0, 500]}",
-        "{a: [0.5, null], b: [0, inf]}",
-        "{load: 500}",
-        "{}",
-        "{a: [-inf, inf]}",
-        "{a: [LOW, HIGH]}",
-        "{a: -1..1}",
-        "{a: ['-1', '1']}",
-        "{a: {min: 0, max: 500}}",
-        "a: [0, 500]",
-    ],
-)
+@pytest.mark.parametrize("flag", ["--valid", "--val"])
 def test_valid_ranges_do_not_become_a_validation_set(
-    command: str, flag: str, ranges: str, capsys: pytest.CaptureFixture[str]
+    command: str, flag: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert usage_error(capsys, command, "meter.csv", flag, ranges).endswith("write --valid-ranges")
+    error = usage_error(capsys, command, "meter.csv", flag, "{load: [0, 500]}")
+    assert all(word in error for word in ("ambiguous", "--validation", "--valid-ranges"))
 
 
-@pytest.mark.parametrize(
-    ("text", "value"),
-    [
-        ("0.2", 0.2),
-        ("held.csv", "held.csv"),
-        ("{north: [a.csv, b.csv]}", {"north": ["a.csv", "b.csv"]}),
-        ("{load: [1, 2, 3]}", {"load": [1, 2, 3]}),
-    ],
-)
-def test_valid_is_still_short_for_validation(text: str, value: Any) -> None:
-    assert parser().parse_args(["train", "meter.csv", "--valid", text]).validation == value
+def test_a_flag_can_be_abbreviated_if_no_other_begins_like_that() -> None:
+    options = parser().parse_args(["train", "--validati=0.2", "--valid-r", "{temp: [0, 9]}", "--rou", "3"])
+    assert (options.validation, options.valid, options.rounds) == (0.2, {"temp": [0, 9]}, 3)
+
+
+def test_only_flags_are_expanded_and_only_by_their_own_command() -> None:
+    options = parser().parse_args(["train", "--ver", "--script-args", "--rou 3", "--", "--rou"])
+    assert (options.verbose, options.script_args, options.sources) == (True, ["--rou", "3"], ["--rou"])
 
 
 def test_rows_is_not_taken_for_a_filter(capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from roleml.cli.main import main, parser
+from roleml.cli.main import main
 from roleml.simulation import Experiment, run
 from roleml.simulation.python_child import child_stop_limit_s
 from tests.hosting.test_stops import Command
@@ -141,11 +141,6 @@ def test_workers_are_not_killed_before_their_actors_have_had_that_time(stop_time
 def test_the_time_must_be_finite_and_positive(seconds):
     with pytest.raises(ValueError, match="stop_timeout_s must be a finite time above 0"):
         run(Experiment(Path("app.yaml"), {}), stop_timeout_s=seconds)
-
-
-def test_the_flag_leaves_the_abbreviations_of_others_alone():
-    options = parser().parse_args(["simulate", "app.yaml", "--str", "--stac", "2", "--sto", "3"])
-    assert (options.strict, options.stack, options.stop_timeout) == (True, 2, 3)
 
 
 @pytest.mark.posix

@@ -1,11 +1,12 @@
-"""The flags of today's commands. As a program, this records the new ones as those of a release."""
+"""The parsers of all commands. As a program, this prints the flags of each command as JSON."""
 
 from __future__ import annotations
 
 import argparse
+import json
+import sys
 from collections.abc import Iterator
 
-from roleml.cli.abbreviations import RECORD, releases
 from roleml.cli.main import parser
 from roleml.cli.parsing import Parser
 
@@ -23,10 +24,4 @@ def parsers(root: Parser) -> Iterator[Parser]:
 
 
 if __name__ == "__main__":
-    lines = []
-    for each in parsers(parser()):
-        known = {flag for release in releases() for flag in release.get(each.prog, ())}
-        if new := [flag for flag in each.flags() if flag not in known]:
-            lines.append(f"{each.prog}: {' '.join(new)}\n")
-    if lines:
-        RECORD.write_text(RECORD.read_text() + "\n" + "".join(lines))
+    json.dump({each.prog: each.flags() for each in parsers(parser())}, sys.stdout)

@@ -2,13 +2,11 @@
 
 After tagging a release, record it at that commit:
 
-1. Run `python -m tests.released.flags`, which appends the new flags to `roleml/cli/released_flags.txt`. That
-   file keeps the meaning of abbreviated flags stable.
-2. Append the commit to `RELEASES`. This also chooses the next sample of `tests/combinations`.
-3. Empty `ACCEPTED` in both `test_call_counts.py` and `benchmarks/refactoring/accepted_differences.py`. Remove
+1. Append the commit to `RELEASES`. This also chooses the next sample of `tests/combinations`.
+2. Empty `ACCEPTED` in both `test_call_counts.py` and `benchmarks/refactoring/accepted_differences.py`. Remove
    the `REFUSALS` in `benchmarks/refactoring/recorded_runs.py` that no longer occur.
-4. Add samples of its runs, as `stored/README.md` describes.
-5. Add the commit to the table in docs/reference/upgrading.md.
+3. Add samples of its runs, as `stored/README.md` describes.
+4. Add the commit to the table in docs/reference/upgrading.md.
 """
 
 from __future__ import annotations

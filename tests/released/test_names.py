@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
+import os
 import pkgutil
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
-from roleml.cli.abbreviations import releases
 from roleml.cli.main import parser
 from tests.programs import ROOT
 from tests.released.conftest import extract_package
@@ -31,11 +34,17 @@ def variables_in_package(checkout: Path) -> set[Name]:
     )
 
 
+def released_flags(checkout: Path) -> set[Name]:
+    """Return the flags of a release, as its own parser has them."""
+    program = [sys.executable, "-P", ROOT / "tests/released/flags.py"]
+    output = subprocess.check_output(program, env={**os.environ, "PYTHONPATH": str(checkout)})
+    return {Name(command, flag) for command, flags in json.loads(output).items() for flag in flags}
+
+
 def released_names(checkout: Path) -> set[Name]:
     manual = read_manual(checkout)
     words = set(re.findall(r"--[\w-]+", manual))
-    flags = {Name(command, flag) for each in releases() for command in each for flag in each[command]}
-    shown_flags = {flag for flag in flags if flag.word in words}
+    shown_flags = {flag for flag in released_flags(checkout) if flag.word in words}
     variables = environment_variables(manual) & variables_in_package(checkout)
     return reference_names(checkout) | imported_names(manual) | shown_flags | variables | extras(checkout)
 
