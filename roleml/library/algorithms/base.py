@@ -13,7 +13,6 @@ from roleml.library.declarations import declared
 from roleml.library.models.batch_terms import adding_batch_term
 from roleml.library.models.entries import Entries
 from roleml.library.models.turns import moving_along
-from roleml.shared.added import Added
 
 Params = Mapping[str, Any]
 Answers = Mapping[RoleInstanceID, Mapping[str, Any]]
@@ -157,10 +156,10 @@ class Algorithm:
     For these four flags, only the value True counts. A subclass may use their names for something else.
     """
 
-    entries = Added(Entries(), Entries)
+    entries = Entries()
     """At the server: the kinds of the entries of its model."""
 
-    clients: Added[Collection[RoleInstanceID] | None] = Added(None, (frozenset, set, list, tuple))
+    clients: Collection[RoleInstanceID] | None = None
     """At the server: all clients that can take part, selected or not."""
 
     personal: Any = None

@@ -36,8 +36,7 @@ class FedNova(Algorithm):
         total = math.fsum(weights.values())
         steps = math.fsum(weight * answers[client]["state"] for client, weight in weights.items()) / total
         trained = {
-            name: value.to(before[name].device)
-            for name, value in Algorithm.entries.of(self).trained(merged).items()
+            name: value.to(before[name].device) for name, value in self.entries.trained(merged).items()
         }
         return {**before, **merged, **walked(before, trained, steps)}
 

@@ -205,9 +205,7 @@ def _attributes(algorithm: Algorithm) -> dict[str, tuple[Any, int | None]]:
     return {
         name: (value, len(value) if isinstance(value, Mapping | list | set | deque) else None)
         for name, value in vars(algorithm).items()
-        if name not in ("spec", "_initial_attributes", "local_covers_layers")
-        and value is not Algorithm.entries.of(algorithm)
-        and not (name.endswith("clients") and value is Algorithm.clients.of(algorithm))
+        if name not in ("spec", "_initial_attributes", "local_covers_layers", "entries", "clients")
     }
 
 

@@ -9,7 +9,6 @@ from uuid import uuid4
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.algorithms.base import Algorithm, Answers, LocalTraining, Params
-from roleml.shared.added import Added
 from roleml.shared.errors import option_error
 
 #: the length of the id of a control variate
@@ -35,9 +34,9 @@ class Scaffold(Algorithm):
     reports = True
 
     #: the weights that the counted clients have in the mean
-    weights: Added[Mapping[RoleInstanceID, float]] = Added({})
+    __weights: Mapping[RoleInstanceID, float] = {}
     #: the divisor of the mean: the weight of all clients, also of those that have not taken part yet
-    total = Added(0.0)
+    __total = 0.0
     #: True if the run began with a checkpoint of format 2, in whose mean all clients count the same
     __unweighted = False
 
@@ -72,17 +71,17 @@ class Scaffold(Algorithm):
         since = {client: state.get("since", self.counted.get(client, "")) for client, state in states.items()}
         if None in since.values() or self.__is_outdated(weights):
             self.control, self.counted, self.__unweighted = {}, {}, False
-            Scaffold.weights.put(self, {})
+            self.__weights = {}
             return super().next_model(before, merged, answers, num_clients)
         # a late answer may have the change since a control variate that is no longer in the mean
         states = {
             client: states[client] for client in states if since[client] == self.counted.get(client, "")
         }
-        weights, clients = {**weights, **Scaffold.weights.of(self)}, Algorithm.clients.of(self)
+        weights, clients = {**weights, **self.__weights}, self.clients
         # clients that have not taken part yet count like the others
         everyone = max(num_clients if clients is None else len(clients), len(weights))
         total = everyone * math.fsum(weights.values()) / max(1, len(weights))
-        earlier = Scaffold.total.of(self) or total
+        earlier = self.__total or total
         control = {name: value * (earlier / total) for name, value in self.control.items()}
         for client, state in states.items():
             share = weights[client] / total
@@ -90,8 +89,8 @@ class Scaffold(Algorithm):
                 control[name] = control.get(name, 0) + change * share
         self.control = control
         self.counted = {**self.counted, **{client: state["id"] for client, state in states.items()}}
-        Scaffold.weights.put(self, weights)
-        Scaffold.total.put(self, total)
+        self.__weights = weights
+        self.__total = total
         return super().next_model(before, merged, answers, num_clients)
 
     def __is_outdated(self, weights: Mapping[RoleInstanceID, float]) -> bool:
@@ -99,7 +98,7 @@ class Scaffold(Algorithm):
 
         Only the clients know their part of the mean, so all of them have to send it again.
         """
-        counted, clients = Scaffold.weights.of(self), Algorithm.clients.of(self)
+        counted, clients = self.__weights, self.clients
         if clients is not None and not counted.keys() <= set(clients):
             return True
         return any(
@@ -135,7 +134,7 @@ class Scaffold(Algorithm):
         return local.model.get_params(), {"id": new, "since": since, "change": change}
 
     def state_dict(self) -> dict[str, Any]:
-        mean = {"weights": Scaffold.weights.of(self), "total": Scaffold.total.of(self)}
+        mean = {"weights": self.__weights, "total": self.__total}
         state = {"control": self.control, "counted": self.counted, **mean, "own": self.own}
         return {**state, "unweighted": True} if self.__unweighted else state
 
@@ -144,7 +143,5 @@ class Scaffold(Algorithm):
         # The server cannot give weights to the parts of a mean afterwards, so the run goes on as it began.
         without_weights = not state_dict.keys() >= {"weights", "total"}
         self.__unweighted = bool(self.counted) and state_dict.get("unweighted", without_weights)
-        Scaffold.weights.put(
-            self, dict.fromkeys(self.counted, 1.0) if without_weights else state_dict["weights"]
-        )
-        Scaffold.total.put(self, 0.0 if without_weights else state_dict["total"])
+        self.__weights = dict.fromkeys(self.counted, 1.0) if without_weights else state_dict["weights"]
+        self.__total = 0.0 if without_weights else state_dict["total"]

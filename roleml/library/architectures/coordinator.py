@@ -36,7 +36,6 @@ from roleml.library.rounds.schedules import Schedule
 from roleml.library.trainers.current_client import round_hint
 from roleml.library.trainers.seeding import LIKE_THE_SERVER
 from roleml.library.updates.step import Cohort
-from roleml.shared.added import Added
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting_in_run
 
@@ -59,7 +58,7 @@ class Coordinator(BaseCoordinator):
 
     asks_only_pools = True
 
-    runner = Added(cast(RoundRunner, None))
+    runner: RoundRunner
     """The `RoundRunner`, which selects the clients of each round, asks them, and waits for them."""
 
     #: True if the option `epochs` differs from its default
@@ -132,7 +131,7 @@ class Coordinator(BaseCoordinator):
             baselines,
             Participation(per_round, enough, at_least, deadline_s),
         )
-        Coordinator.runner.put(self, self._round_runner)
+        self.runner = self._round_runner
         given = {"updates": updates, "merger": merger, **self._round_runner.participation.options()}
         given["epochs"] = self.__has_epochs and declared(self, "_records_use_of_epochs")
         scheduled = dict.fromkeys(self.__scheduled_options(), True)

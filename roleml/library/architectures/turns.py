@@ -38,7 +38,7 @@ class Turns:
         self._pool = pool or coordinator.pool
         self._empty = coordinator.aggregation.empty
         self._limited = limited
-        self._deadline_s = Coordinator.runner.of(coordinator).participation.deadline_s
+        self._deadline_s = coordinator.runner.participation.deadline_s
         self._waits = coordinator.wait_for_lost is True  # checkpoints alone do not make turns wait
         self._calls = self._pool.calls(task, waits=self._waits)
         self._calls.warns_of_dropped_work = False  # a client that returns may finish its earlier turn

@@ -36,7 +36,6 @@ from roleml.library.conductor.expansion import (
 from roleml.library.conductor.helpers import is_random
 from roleml.library.conductor.leftovers import Leftovers
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
-from roleml.shared.added import Added
 from roleml.shared.cli import CommandLineError, RuntimeCLI, in_notebook
 from roleml.shared.interfaces import Runnable
 from roleml.shared.paths import exists
@@ -84,11 +83,11 @@ class Conductor(Role, Runnable):
     """True if `deploy` does not change the configuration, so that a run knows its roles in advance."""
     only_runs_commands = True
     """True if `run` has no work of its own."""
-    measured_bytes = Added(0)
+    measured_bytes = 0
     """The bytes that this role has fetched only to measure them. A run's `bytes_sent` leaves them out."""
-    await_restart: Added[Callable[[str], bool] | None] = Added(None)
+    await_restart: Callable[[str], bool] | None = None
     """In a simulation, waits for a crashed actor. Returns False if it will not continue from a checkpoint."""
-    checks_actors = Added(True)
+    checks_actors = True
     """True if `deploy` seeds the actors, and checks their code and checkpoints. False in a simulation."""
 
     def __init__(self, name: str = "RoleML", *, commands: Sequence[str] = ()) -> None:
@@ -207,13 +206,13 @@ class Conductor(Role, Runnable):
 
     def __reject_lost_parts(self, config: Mapping[str, Any]) -> None:
         """Raise ConfigError for the parts of a configuration that no actor would get."""
-        if Conductor.checks_actors.of(self):
+        if self.checks_actors:
             reject_roles_in_profiles(config)
             reject_unknown_actors(config, self.profile.name)
 
     def __expand_with_seed(self, template: Mapping[str, Any]) -> RunSpec:
         """Expand a template. With a seed, it gets the same random values as in a simulation."""
-        seed = seed_of(template) if Conductor.checks_actors.of(self) else None
+        seed = seed_of(template) if self.checks_actors else None
         if seed is None:
             return expand(template, self.profile.name)
         with rng_state.seeded(""):  # this restores the generators
@@ -265,13 +264,13 @@ class Conductor(Role, Runnable):
         """Return True if nothing is deployed, and the target is a relationship without members."""
         if self.__deployment is not None or not isinstance(target, str):
             return False
-        return Conductor.checks_actors.of(self) and not self.ctx.relationships.optional_members(target)
+        return self.checks_actors and not self.ctx.relationships.optional_members(target)
 
     def _result_of(
         self, target: str | RoleInstanceID, channel: str, args: Mapping[str, Any], key: str
     ) -> Any:
         """Call a task, and again after a simulated crash: unlike RabbitMQ, the embedded broker loses it."""
-        await_restart = Conductor.await_restart.of(self)
+        await_restart = self.await_restart
         while True:
             try:
                 return self.call_task(target, channel, args, key=key).result()
@@ -411,7 +410,7 @@ class Conductor(Role, Runnable):
             raise TypeError(f"deploy takes a mapping; for a file, call configure({str(spec)!r})")
         if self.id not in self.ctx.relationships.optional_members("manager"):  # `run` may not have begun
             self.take_charge()
-        leftovers = self.__leftovers if Conductor.checks_actors.of(self) else None
+        leftovers = self.__leftovers if self.checks_actors else None
         if leftovers is not None:
             reject_member_patterns(spec)
         if needs_expansion(spec, self.profile.name):

@@ -173,5 +173,5 @@ class PeersConductor(Conductor):
                 raise answer
         sent = (model for trainer, model in models.items() if trainer.actor_name != self.id.actor_name)
         nbytes = sum(Codec(allow_pickle=True).encode(model).nbytes for model in sent)
-        Conductor.measured_bytes.put(self, Conductor.measured_bytes.of(self) + nbytes)
+        self.measured_bytes += nbytes
         return spread(list(models.values()))

@@ -283,8 +283,8 @@ class CollectiveAggregator(Role):
     def merge(self, _: RoleInstanceID) -> Any:
         """Return the model merged from those added since `begin`."""
         if isinstance(self._merger, RoundMerger):
-            RoundMerger.entries.put(self._merger, self.__entries_of(self._sources))
-            RoundMerger.model.put(self._merger, None)
+            self._merger.entries = self.__entries_of(self._sources)
+            self._merger.model = None
         merged = self._merger.merge()
         self._merger = None
         release = getattr(self.merger, "release", None)
@@ -336,8 +336,8 @@ class CollectiveAggregator(Role):
             self.__optimizer = self.__optimizer or merger.optimizer
             merger = merger.mean
         elif isinstance(merger, RoundMerger):
-            RoundMerger.entries.put(merger, self.__entries_of(sources))
-            RoundMerger.model.put(merger, update)
+            merger.entries = self.__entries_of(sources)
+            merger.model = update
         elif isinstance(merger, RobustMerger):
             merger.untrained = self.__untrained
         needs_numbers = self.__coordinated and declared(merger, "needs_numbers")

@@ -32,7 +32,6 @@ import numpy.typing as npt
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.models.arrays import as_array, as_like
 from roleml.library.models.entries import Entries
-from roleml.shared.added import Added
 from roleml.shared.collections.merger import KeyValueMerger, as_kv_merger
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load
@@ -121,9 +120,9 @@ class RoundMerger[Key](KeyValueMerger[Key, Mapping[str, Any], dict[str, Any]]):
     is_only_mean_and_step = True
     """True if a caller may use `mean` and `optimizer` in place of this merger."""
 
-    entries = Added(Entries(), Entries)
+    entries = Entries()
     """The kinds of the entries of the models. Those that are not trained are only averaged."""
-    model: Added[Mapping[str, Any] | None] = Added(None, Mapping)
+    model: Mapping[str, Any] | None = None
     """The server's model, from which the step counts, if it is known."""
 
     def __init__(self, optimizer: ServerOptimizer, weights: Mapping[Key, float] | None = None) -> None:
@@ -160,9 +159,9 @@ class RoundMerger[Key](KeyValueMerger[Key, Mapping[str, Any], dict[str, Any]]):
         if self._merged is None:
             if not (mean := self.__merger.merge()):
                 return {}
-            trained = RoundMerger.entries.of(self).trained({name: mean[name] for name in self.__floats or ()})
+            trained = self.entries.trained({name: mean[name] for name in self.__floats or ()})
             floats = {name: as_array(value).astype(np.float64) for name, value in trained.items()}
-            if (model := RoundMerger.model.of(self)) is not None and floats.keys() <= model.keys():
+            if (model := self.model) is not None and floats.keys() <= model.keys():
                 step = self.optimizer.next_model({name: model[name] for name in floats}, floats)
             else:
                 step = self.optimizer.step(floats)

@@ -13,7 +13,7 @@ import pytest
 from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.validation import validate
-from roleml.library.architectures import Coordinator, Turns
+from roleml.library.architectures import Turns
 from roleml.runs.reading.contributions import count_contributions, describe_imbalance
 from roleml.runs.reading.reader import Reader
 from roleml.simulation import run
@@ -179,14 +179,6 @@ def test_a_run_stops_if_all_groups_are_too_small_for_the_merger(tmp_path):
 
 def test_the_default_merger_has_a_name():
     assert experiment_with("server", merger="average").config == experiment_with("server").config
-
-
-def test_a_subclass_keeps_its_own_attribute_runner():
-    class Own(Coordinator):
-        def runner(self):
-            return "own"
-
-    assert Own().runner() == "own"
 
 
 def own_models(outcome):

@@ -753,7 +753,7 @@ def test_a_member_without_a_role_is_named(lab: Lab, command: str) -> None:
 
 
 def test_a_simulation_or_a_hub_gets_no_warning_of_profiles_or_members(lab: Lab) -> None:
-    Conductor.checks_actors.put(lab.conductor, False)
+    lab.conductor.checks_actors = False
     lab.boot("board")
     profiles = [{"name": "board", "roles": {"worker": WORKER}}]
     lab.type(f"configure {lab.write(profiles=profiles, relationships={'board': {'peer': ['/none']}})}")

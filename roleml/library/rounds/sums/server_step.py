@@ -51,7 +51,7 @@ class ServerStep:
         for name, weight in first_frozen_values(model).items():  # a client may begin to send them
             self.entries.kinds.setdefault(name, "tied" if id(weight) in seen else "other")
             seen.add(id(weight))
-        Algorithm.entries.put(self.algorithm, self.entries)
+        self.algorithm.entries = self.entries
 
     def sent(self, params: Any) -> Any:
         """Return the part of the model's parameters that is sent to the clients."""
