@@ -104,14 +104,10 @@ class Check:
         return self._adopted_actors or self.actors
 
     def adopt_roles_of(self, other: Check) -> None:
-        """Take the actors of a check that knows their roles, and its findings about senders.
-
-        Its other findings would reject released configurations.
-        """
+        """Take the actors and the findings of a check that knows the actors' roles."""
         self._adopted_actors = other.actors
-        code = Code.SENDER.value
-        self.findings.errors += [each for each in other.findings.errors if each.code == code]
-        self.findings.warnings += [each for each in other.findings.warnings if each.code == code]
+        self.findings.errors += other.findings.errors
+        self.findings.warnings += other.findings.warnings
 
     def error(self, path: KeyPath, text: str, code: Code, *, at_value: bool = False) -> None:
         """Record an error at the configuration key `path`, or with `at_value` at that key's value."""

@@ -338,3 +338,13 @@ def test_the_members_of_a_pool_and_of_a_latest_value_are_checked_and_drawn(keys:
         ("jobs of workers", "work"),
         "call",
     )
+
+
+def test_a_section_experiment_hides_no_finding_about_a_list_of_actors() -> None:
+    profiles = [
+        actor("a", {"x": Listener}, relationships={"source": "b/plain", "other": "c/plain"}),
+        actor("b", {"plain": Plain, "lonely": Listener}),
+    ]
+    findings = found({"profiles": profiles})
+    assert {each.split()[0] for each in findings} == {"error", "warning"}
+    assert found({"profiles": profiles, "experiment": {"seed": 1}}) == findings
