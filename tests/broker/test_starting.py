@@ -9,11 +9,9 @@ import pytest
 from roleml.cli.prometheus.collector import families
 from roleml.cli.status.table import lines
 from roleml.core.actor import event_subscribers
-from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.roll_call import RollCalls
 from roleml.monitoring.survey import Sight, Survey
 from tests.actors import DEADLINE_S, Actors, wait_until
-from tests.broker.provisioned import provisioned
 from tests.core.actor.starting_contract import (
     Asker,
     Doubler,
@@ -105,21 +103,6 @@ def test_a_roll_call_whose_exchange_vanishes_does_not_silence_the_process(actors
     emit(source, 1)
     assert listener.numbers(1) == [1]
     assert "closed the channel" not in caplog.text
-
-
-def test_a_source_adds_the_exchange_that_an_earlier_provisioning_lacks(actors, broker_node, broker_vhost):
-    exchange = topology.waiting_exchange("S")
-    with provisioned(broker_node, broker_vhost, ["S", "L"]) as place:
-        assert place.refusal("S", "exchange_delete", exchange) == 0
-        listener = listen(actors, broker=place.url("L"))
-        source = start_source(actors, broker=place.url("S"))
-        assert listener.numbers(1) == ["back"]
-        source.other_news.emit({})
-        wait_until(lambda: exchange in str(broker_node.list_bindings(broker_vhost)))
-        source.base.stop()
-        actors.start("S", {"source": Eager()}, broker=place.url("S"))
-        assert listener.numbers(4) == ["back", 0, 1, 2]
-        actors.stop()
 
 
 def test_status_and_prometheus_show_missed_and_waiting_events(actors):

@@ -107,14 +107,7 @@ class RollCalls:
         (error,) = errors
         if error is not None and reply_code(error) == NOT_FOUND:
             self.has_no_followers = True
-            if self._is_provisioned:  # by an earlier release, and its followers may not create the exchange
-                self._begin(one("exchange_declare", exchange, "headers", durable=True), self._announce)
         return error is None
-
-    def _announce(self, error: BaseException | None) -> None:
-        """Make the followers set the marks for which the exchange was missing."""
-        if error is None and self._name in self._process.boots:
-            self._process.monitor.announce(self._name, "ready")
 
     def _begin(self, steps: ChannelSteps, done: Callable[[BaseException | None], None]) -> None:
         self._process.consuming.post(self._process.channels.run, steps, done)
