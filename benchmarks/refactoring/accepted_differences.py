@@ -35,7 +35,13 @@ class Accepted:
 
 
 #: A new release empties this list.
-ACCEPTED: list[Accepted] = []
+ACCEPTED: list[Accepted] = [
+    Accepted(
+        runs=["trees/histograms", "trees/bagging", "trees/regression", "trees/secure-sum", "resumed/trees"],
+        values=["model.json/learner/gradient_booster/model/cats/enc/*", "model.json/version/1"],
+        test="tests/library/analytics/test_xgboost.py::test_the_file_names_categories_as_xgboost_does",
+    ),
+]
 
 
 def report_unaccepted(

@@ -54,7 +54,7 @@ def to_xgboost(problem: Problem, trees: Sequence[Tree]) -> dict[str, Any]:
         },
         "objective": objective,
     }
-    return {"learner": learner, "version": [3, 1, 0]}
+    return {"learner": learner, "version": [3, 5, 0]}
 
 
 def from_xgboost(content: Mapping[str, Any]) -> tuple[Problem, list[Tree]]:
@@ -66,18 +66,18 @@ def from_xgboost(content: Mapping[str, Any]) -> tuple[Problem, list[Tree]]:
 
 
 def _names_of_categories(problem: Problem) -> dict[str, Any]:
-    """Return the names by which XGBoost translates the categories of a DataFrame.
-
-    XGBoost stores and sorts them as UTF-8 in signed bytes.
-    """
-    columns = [list(map(_signed_bytes, problem.categories.get(name, []))) for name in problem.inputs]
+    """Return the names by which XGBoost translates the categories of a DataFrame. It sorts them as UTF-8."""
+    columns = [
+        [name.encode(errors="surrogatepass") for name in problem.categories.get(column, [])]
+        for column in problem.inputs
+    ]
     if not any(columns):
         return {"enc": [], "feature_segments": [], "sorted_idx": []}
     return {
         "enc": [
             {
                 "offsets": [0, *accumulate(map(len, names))] if names else [],
-                "values": [byte for name in names for byte in name],
+                "utf8_bytes": list(b"".join(names)),
             }
             for names in columns
         ],
@@ -86,10 +86,6 @@ def _names_of_categories(problem: Problem) -> dict[str, Any]:
             place for names in columns for place in sorted(range(len(names)), key=names.__getitem__)
         ],
     }
-
-
-def _signed_bytes(name: str) -> list[int]:
-    return memoryview(name.encode(errors="surrogatepass")).cast("b").tolist()
 
 
 def _written(tree: Tree, base: float, columns: int) -> dict[str, Any]:

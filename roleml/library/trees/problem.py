@@ -62,7 +62,7 @@ class Problem:
         return np.bincount(y, minlength=len(self.classes)) if self.classes else moments(y)
 
     def with_base(self, ask: Ask, positive_weight: float, *, orders_classes: bool = False) -> Problem:
-        """Return this problem with the constant prediction from which XGBoost starts.
+        """Return this problem with the constant prediction from which boosting starts.
 
         With `orders_classes`, the counts of the classes also decide which of two is positive.
         """
@@ -75,7 +75,7 @@ class Problem:
             row = row[::-1]
         logs = np.log(np.maximum(row, 0.5))
         base = logs - logs.mean() if self.outputs > 1 else np.diff(logs)
-        if positive_weight != 1:  # XGBoost then makes one step of Newton's method from 0
+        if positive_weight != 1:  # one step of Newton's method from 0
             base = 2 * np.tanh((base + np.log(positive_weight)) / 2)
         return replace(self, classes=classes, base=base.tolist())
 
@@ -100,5 +100,5 @@ class Problem:
         p = self.scores(margins).T
         first, second = p - (np.arange(len(p))[:, None] == y), p * (1 - p)
         if self.outputs > 1:
-            return np.stack([first, 2 * second], axis=1)  # XGBoost's bound for the full Hessian
+            return np.stack([first, 2 * second], axis=1)  # a bound for the full Hessian
         return np.asarray(np.stack([first, second], axis=1)[1:] * np.where(y == 1, positive_weight, 1))

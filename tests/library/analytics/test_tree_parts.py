@@ -206,7 +206,7 @@ def test_a_server_asks_only_for_the_smaller_child_and_not_after_the_last_split()
         (THREE, [1000, 1000, 1000 + math.log(2)], 1, [[0.25, 3 / 8], [-0.75, 3 / 8], [0.5, 0.5]]),
     ],
 )
-def test_the_derivatives_are_those_of_xgboost(problem: Problem, margins: Any, y: int, wanted: Any) -> None:
+def test_the_derivatives_follow_the_loss(problem: Problem, margins: Any, y: int, wanted: Any) -> None:
     found = problem.derivatives(np.array(margins, float)[:, None], np.array([y]), positive_weight=8)
     np.testing.assert_allclose(found[..., 0], wanted)
 
@@ -215,7 +215,7 @@ def test_the_derivatives_are_those_of_xgboost(problem: Problem, margins: Any, y:
     ("problem", "counts", "weight", "base"),
     [
         (TWO, [2, 6], 1, [3]),
-        (TWO, [2, 6], 5, [np.exp((30 - 2) * 0.5 / (32 * 0.25))]),  # a step of Newton from 0, as in XGBoost
+        (TWO, [2, 6], 5, [np.exp((30 - 2) * 0.5 / (32 * 0.25))]),  # a step of Newton from 0
         (TWO, [4, 0], 1, [1 / 8]),
         (THREE, [1, 2, 4], 1, [0.5, 1, 2]),
     ],
@@ -300,7 +300,7 @@ def test_the_file_of_a_tree_has_the_links_and_categories_of_xgboost() -> None:
     }
     assert {name: model["trees"][0][name] for name in wanted} == wanted
     assert (model["trees"][1]["base_weights"], model["iteration_indptr"]) == ([0, 1, 0, 2, 4], [0, 1, 2])
-    assert model["cats"]["enc"][1] == {"offsets": [0, 2, 3, 4], "values": list(b"abcd")}
+    assert model["cats"]["enc"][1] == {"offsets": [0, 2, 3, 4], "utf8_bytes": list(b"abcd")}
 
 
 def test_a_model_without_categories_names_none_for_xgboost() -> None:
@@ -308,13 +308,13 @@ def test_a_model_without_categories_names_none_for_xgboost() -> None:
     assert learner["gradient_booster"]["model"]["cats"]["enc"] == []
 
 
-def test_categories_are_named_in_the_signed_bytes_of_xgboost() -> None:
-    """XGBoost 3.4 has written these values for the same names."""
+def test_categories_are_named_in_the_unsigned_bytes_of_xgboost() -> None:
+    """XGBoost 3.5 has written these values for the same names."""
     learner = to_xgboost(replace(NUMBERS, categories={"ward": ["Zürich", "a", "東京"]}), [])["learner"]
     names = learner["gradient_booster"]["model"]["cats"]
-    values = [90, -61, -68, 114, 105, 99, 104, 97, -26, -99, -79, -28, -70, -84]
-    assert names["enc"][1] == {"offsets": [0, 7, 8, 14], "values": values}
-    assert names["sorted_idx"] == [2, 0, 1]
+    values = [90, 195, 188, 114, 105, 99, 104, 97, 230, 157, 177, 228, 186, 172]
+    assert names["enc"][1] == {"offsets": [0, 7, 8, 14], "utf8_bytes": values}
+    assert names["sorted_idx"] == [0, 1, 2]
 
 
 @pytest.mark.parametrize(
