@@ -34,9 +34,9 @@ class Scaffold(Algorithm):
     reports = True
 
     #: the weights that the counted clients have in the mean
-    __weights: Mapping[RoleInstanceID, float] = {}
+    weights: Mapping[RoleInstanceID, float] = {}
     #: the divisor of the mean: the weight of all clients, also of those that have not taken part yet
-    __total = 0.0
+    total = 0.0
     #: True if the run began with a checkpoint of format 2, in whose mean all clients count the same
     __unweighted = False
 
@@ -71,17 +71,17 @@ class Scaffold(Algorithm):
         since = {client: state.get("since", self.counted.get(client, "")) for client, state in states.items()}
         if None in since.values() or self.__is_outdated(weights):
             self.control, self.counted, self.__unweighted = {}, {}, False
-            self.__weights = {}
+            self.weights = {}
             return super().next_model(before, merged, answers, num_clients)
         # a late answer may have the change since a control variate that is no longer in the mean
         states = {
             client: states[client] for client in states if since[client] == self.counted.get(client, "")
         }
-        weights, clients = {**weights, **self.__weights}, self.clients
+        weights, clients = {**weights, **self.weights}, self.clients
         # clients that have not taken part yet count like the others
         everyone = max(num_clients if clients is None else len(clients), len(weights))
         total = everyone * math.fsum(weights.values()) / max(1, len(weights))
-        earlier = self.__total or total
+        earlier = self.total or total
         control = {name: value * (earlier / total) for name, value in self.control.items()}
         for client, state in states.items():
             share = weights[client] / total
@@ -89,8 +89,8 @@ class Scaffold(Algorithm):
                 control[name] = control.get(name, 0) + change * share
         self.control = control
         self.counted = {**self.counted, **{client: state["id"] for client, state in states.items()}}
-        self.__weights = weights
-        self.__total = total
+        self.weights = weights
+        self.total = total
         return super().next_model(before, merged, answers, num_clients)
 
     def __is_outdated(self, weights: Mapping[RoleInstanceID, float]) -> bool:
@@ -98,7 +98,7 @@ class Scaffold(Algorithm):
 
         Only the clients know their part of the mean, so all of them have to send it again.
         """
-        counted, clients = self.__weights, self.clients
+        counted, clients = self.weights, self.clients
         if clients is not None and not counted.keys() <= set(clients):
             return True
         return any(
@@ -134,7 +134,7 @@ class Scaffold(Algorithm):
         return local.model.get_params(), {"id": new, "since": since, "change": change}
 
     def state_dict(self) -> dict[str, Any]:
-        mean = {"weights": self.__weights, "total": self.__total}
+        mean = {"weights": self.weights, "total": self.total}
         state = {"control": self.control, "counted": self.counted, **mean, "own": self.own}
         return {**state, "unweighted": True} if self.__unweighted else state
 
@@ -143,5 +143,5 @@ class Scaffold(Algorithm):
         # The server cannot give weights to the parts of a mean afterwards, so the run goes on as it began.
         without_weights = not state_dict.keys() >= {"weights", "total"}
         self.__unweighted = bool(self.counted) and state_dict.get("unweighted", without_weights)
-        self.__weights = dict.fromkeys(self.counted, 1.0) if without_weights else state_dict["weights"]
-        self.__total = 0.0 if without_weights else state_dict["total"]
+        self.weights = dict.fromkeys(self.counted, 1.0) if without_weights else state_dict["weights"]
+        self.total = 0.0 if without_weights else state_dict["total"]
