@@ -30,6 +30,7 @@ TAGS = {
     18: ("date and time", "the parts of a date, then those of a time"),
     19: ("duration", "days, seconds, microseconds"),
     20: ("time zone", "the offset as a duration, and optionally a name"),
+    21: ("immutable map: a `frozendict`, or on Python 3.14 a `dict`", "key, value, key, value, …"),
     32: ("dataclass", "the class, then name, value, name, value, …"),
     33: (
         "named tuple without the names of its fields, as RoleML writes its own",

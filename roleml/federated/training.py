@@ -28,6 +28,7 @@ from roleml.runs.report.page import write
 from roleml.runs.run import Run
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.cli import in_notebook
+from roleml.shared.collections.frozen import DICT_TYPES
 from roleml.shared.importing import importing_from
 from roleml.shared.named import Named, as_named, as_plain
 from roleml.shared.output import fitted, showing_progress
@@ -334,8 +335,8 @@ def _is_path_or_fraction(value: Any) -> bool:
 
     Any other value may contain samples, which must not be written into the settings of a run.
     """
-    if type(value) in (list, dict):
-        items = value.values() if type(value) is dict else value
+    if type(value) in (list, *DICT_TYPES):
+        items = value.values() if type(value) in DICT_TYPES else value
         return all(isinstance(item, str | os.PathLike) and os.path.exists(item) for item in items)
     return isinstance(value, str | os.PathLike | int | float)
 

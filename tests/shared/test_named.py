@@ -51,6 +51,7 @@ def test_options_become_plain_and_get_their_objects_back() -> None:
 
 def test_without_cloudpickle_only_importable_objects_can_be_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "cloudpickle", None)
+    monkeypatch.delitem(sys.modules, "roleml.shared.code_pickler", raising=False)
     assert pickle.loads(pickle.dumps(as_named(Counter))).value is Counter
     with pytest.raises(pickle.PicklingError, match=r"sending <python>\.<lambda> needs cloudpickle"):
         pickle.dumps(as_named(lambda: None))

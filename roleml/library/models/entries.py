@@ -29,6 +29,7 @@ import numpy as np
 
 from roleml.library.models.arrays import as_array, is_float, is_numeric, is_tensor, leaves, named
 from roleml.library.models.bases import Kind, ParametersDescribed
+from roleml.shared.collections.frozen import FROZEN_DICT
 
 
 class Entries:
@@ -95,6 +96,8 @@ class Entries:
 
     def sent(self, params: Any) -> Any:
         """Return the parameters to send: `params` without the duplicate names of tied (shared) weights."""
+        if type(params) is FROZEN_DICT is not dict:  # a client that rebuilds a model from changes gets a dict
+            params = dict(params)
         if not isinstance(params, Mapping) or "tied" not in self.kinds.values():
             return params
         return {name: value for name, value in params.items() if self.kinds.get(name) != "tied"}

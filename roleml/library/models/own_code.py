@@ -19,6 +19,8 @@ from weakref import WeakKeyDictionary
 
 import numpy as np
 
+from roleml.shared.collections.frozen import DICT_TYPES
+from roleml.shared.lazy_imports import import_modules_of, names_read
 from roleml.shared.module_files import is_user_file
 from roleml.shared.referents import contents_of
 from roleml.shared.signatures import evaluates_annotations
@@ -94,7 +96,7 @@ class OwnCode:
         `layer_names` of the model are not taken for such functions, as in `self.dropout`.
         """
         for code in filter(self._may_run_in_training, self._codes):
-            global_names, attribute_names = _names_read(code)
+            global_names, attribute_names = names_read(code)
             names = {*global_names, *attribute_names}.difference(layer_names)
             if any(map(_DRAWING.fullmatch, names)):
                 return True
@@ -159,17 +161,18 @@ class OwnCode:
     def _visit_function(self, function: FunctionType) -> None:
         """Record the global variables and attribute names that a function reads, and scan their values."""
         self._codes.append(function.__code__)
-        global_names, attribute_names = _names_read(function.__code__)
+        modules = import_modules_of(function)
+        global_names, attribute_names = names_read(function.__code__)
         self._globals.update(global_names)
         self._attributes.update(attribute_names)
         namespace = function.__globals__
         for name in namespace.keys() & global_names:
-            value = namespace[name]
-            if not isinstance(value, ModuleType):
+            if not isinstance(namespace[name], ModuleType):
                 self._add_variable(id(namespace), _Variable(name, namespace))
-            elif is_user_file(vars(value).get("__file__")):
-                for attribute in vars(value).keys() & attribute_names:
-                    self._add_variable(id(vars(value)), _Variable(attribute, vars(value)))
+        for variables in map(vars, modules):
+            if is_user_file(variables.get("__file__")):
+                for attribute in variables.keys() & attribute_names:
+                    self._add_variable(id(variables), _Variable(attribute, variables))
 
     def _add_variable(self, owner: int, variable: _Variable) -> None:
         """Record a global variable or class attribute, and scan its value for further user-written code.
@@ -197,19 +200,6 @@ def _user_methods(cls: type) -> list[FunctionType]:
     return methods
 
 
-@lru_cache(maxsize=1024)
-def _names_read(code: CodeType) -> tuple[list[str], list[str]]:
-    """Return `(global names, attribute names)` that a function reads, with one item for each use."""
-    global_names = []
-    attribute_names = []
-    for instruction in _instructions(code):
-        if instruction.opname == "LOAD_GLOBAL":
-            global_names.append(instruction.argval)
-        elif instruction.opname in ("LOAD_ATTR", "LOAD_SUPER_ATTR"):
-            attribute_names.append(instruction.argval)
-    return global_names, attribute_names
-
-
 def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
     """Yield the bytecode instructions of a function, and of the functions nested in it."""
     yield from dis.get_instructions(code)
@@ -235,7 +225,7 @@ def _snapshot(value: Any, depth: int) -> Any:
         return repr(value)
     if depth == 0:
         return None
-    if isinstance(value, dict):
+    if isinstance(value, DICT_TYPES):
         items: Any = value.values()
     elif isinstance(value, list | tuple | set | deque):
         items = value

@@ -5,6 +5,7 @@ Types that arrive as the same type:
 - None, bool, int of any size, float, complex, str, bytes, bytearray, Decimal, UUID
 - date, time, datetime, timedelta, timezone (not ZoneInfo, whose rules depend on the machine)
 - list, tuple, set, frozenset, deque, dict, OrderedDict, Counter, with anything above or below inside
+- frozendict, except on Python 3.14, which lacks that type and gets a dict
 - a view of a relationship's members
 - numpy arrays, scalars and dtypes; torch tensors, sizes and dtypes
 - enum members, registered dataclasses and named tuples (see `register_dataclass`, `register_named_tuple`)

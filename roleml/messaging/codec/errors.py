@@ -9,6 +9,7 @@ from types import CoroutineType
 from typing import Any
 
 from roleml.messaging.exceptions import EncodeError
+from roleml.shared.collections.frozen import DICT_TYPES
 
 
 class Refused(Exception):
@@ -81,7 +82,7 @@ _SEQUENCES = (list, tuple, set, frozenset, deque, KeysView, ValuesView, ItemsVie
 
 
 def _children(value: Any) -> Iterator[tuple[str, Any]]:
-    if isinstance(value, dict):
+    if isinstance(value, DICT_TYPES):
         yield from ((f"[{key!r}]", item) for key, item in value.items())
         yield from ((f".keys()[{place}]", key) for place, key in enumerate(value))
     elif isinstance(value, tuple) and hasattr(value, "_fields"):

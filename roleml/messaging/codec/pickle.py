@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import pickle
 from collections.abc import Iterable
 from typing import Any
@@ -12,11 +13,13 @@ from roleml.shared.extras import install_command
 from roleml.shared.signatures import explaining_annotation_errors
 
 try:
-    from cloudpickle import dumps as _dumps  # also takes lambdas, and the classes of a script
+    from roleml.shared.code_pickler import (
+        CodePickler as _Pickler,  # also takes lambdas, and the classes of a script
+    )
 
     _HINT = ""
 except ImportError:
-    from pickle import dumps as _dumps
+    from pickle import Pickler as _Pickler  # type: ignore[assignment]  # it is the base class
 
     _HINT = f"; {install_command('pickle')} adds cloudpickle, which also takes lambdas and local classes"
 
@@ -25,11 +28,11 @@ def _parts(value: Any, out: Encoding) -> Iterable[Any]:
     buffers: list[pickle.PickleBuffer] = []
     try:
         with explaining_annotation_errors():
-            data = _dumps(value, protocol=5, buffer_callback=buffers.append)
+            _Pickler(file := io.BytesIO(), protocol=5, buffer_callback=buffers.append).dump(value)
         views = [buffer.raw() for buffer in buffers]
     except Exception as error:  # any class may raise anything from its __reduce__
         raise Unsupported(f"pickle cannot encode it either: {error}{_HINT}") from error
-    return [out.blob(data), *map(out.buffer, views)]
+    return [out.blob(file.getvalue()), *map(out.buffer, views)]
 
 
 def _value(parts: list[Any], source: Decoding) -> Any:

@@ -13,7 +13,7 @@ from uuid import UUID
 from roleml.messaging.codec.classes import CLASS_ROWS, row_of_class
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported, hashable, paired
 from roleml.messaging.exceptions import DecodeError
-from roleml.shared.collections.frozen import OrderedFrozenSet
+from roleml.shared.collections.frozen import FROZEN_DICT, OrderedFrozenSet
 from roleml.shared.extras import install_command
 
 
@@ -92,6 +92,7 @@ ROWS = (
     Row(13, OrderedDict,   _state_dict_parts,                    _state_dict),
     Row(14, Counter,       lambda v, out: out.pairs(v),          lambda p, _: Counter(dict(paired(p)))),
     Row(15, OrderedFrozenSet, lambda v, out: out.items(v),       lambda p, _: OrderedFrozenSet(hashable(p))),
+    Row(21, FROZEN_DICT,   lambda v, out: out.pairs(v),          lambda p, _: FROZEN_DICT(paired(p))),
     # moments; their tzinfo is a value of its own
     Row(16, dt.date,       lambda v, _: _day(v),                 lambda p, _: _date(*p)),
     Row(17, dt.time,       _clock,                               lambda p, _: dt.time(*p[:5], fold=p[5])),
@@ -116,7 +117,8 @@ _NUMPY = _Package("numpy", range(64, 80), "roleml.messaging.codec.numpy")
 _TORCH = _Package("torch", range(80, 96), "roleml.messaging.codec.torch")
 _PICKLE = _Package("pickle", range(127, 128), "roleml.messaging.codec.pickle")
 
-_row_of_type: dict[type[Any], Row] = {row.type: row for row in ROWS if row not in CLASS_ROWS}
+# The first row of a type counts: on Python 3.14, `FROZEN_DICT` is `dict`.
+_row_of_type: dict[type[Any], Row] = {row.type: row for row in ROWS[::-1] if row not in CLASS_ROWS}
 #: The rows that are loaded. `load_row` adds others.
 ROW_OF_TAG: dict[int, Row] = {row.tag: row for row in ROWS}
 

@@ -1,9 +1,14 @@
-"""An immutable set with an order, which can be sampled and indexed like a list."""
+"""Immutable collections: `frozendict`, and a set with an order, which can be sampled like a list."""
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, overload
+
+#: The `frozendict` of Python 3.15 (PEP 814), which is not a subclass of `dict`. On Python 3.14, it is `dict`.
+FROZEN_DICT: type[dict[Any, Any]] = getattr(builtins, "frozendict", dict)
+DICT_TYPES = (dict, FROZEN_DICT)
 
 
 class OrderedFrozenSet[T](frozenset[T]):

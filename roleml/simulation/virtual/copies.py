@@ -17,9 +17,8 @@ from enum import Enum
 from types import CodeType
 from typing import Any, NamedTuple
 
-import cloudpickle
-
 from roleml.messaging.codec.classes import register_dataclass, register_named_tuple, row_of_class
+from roleml.shared.code_pickler import CodePickler
 from roleml.shared.named import Named, for_pickling
 from roleml.shared.signatures import explaining_annotation_errors
 
@@ -73,8 +72,8 @@ class Copies:
         return Unpickler(io.BytesIO(pickled)).load()
 
 
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types
-    """A cloudpickle pickler that also copies the source lines of code, and lists the classes it copies."""
+class _Pickler(CodePickler):
+    """A pickler that also copies the source lines of code, and lists the classes it copies."""
 
     def __init__(self, file: io.BytesIO) -> None:
         super().__init__(file)

@@ -16,6 +16,9 @@ from typing import Any
 
 import numpy as np
 
+from roleml.shared.collections.frozen import DICT_TYPES
+from roleml.shared.lazy_imports import import_modules_of
+
 Seeder = Callable[[int], object]
 
 #: the methods with which the transforms of MONAI and Albumentations seed their own generators
@@ -66,8 +69,8 @@ def generator_seeders(datasets: Sequence[Any]) -> list[Seeder]:
 
 def _referents(value: Any) -> Iterable[Any]:
     """Return the entries or attributes of a value, or the outer variables that a function uses."""
-    if type(value) in (list, tuple, dict):
-        entries = value.values() if type(value) is dict else value
+    if type(value) in (list, tuple, *DICT_TYPES):
+        entries = value.values() if type(value) in DICT_TYPES else value
         return list(entries) if len(value) <= _MOST_ENTRIES else ()
     if isinstance(value, str | int | float | type | ModuleType):
         return ()
@@ -76,6 +79,7 @@ def _referents(value: Any) -> Iterable[Any]:
     if isinstance(value, partial):
         return value.func, value.args, value.keywords
     if isinstance(value, FunctionType):
+        import_modules_of(value)
         try:
             variables = inspect.getclosurevars(value)
         except ValueError:  # an outer variable has no value yet
