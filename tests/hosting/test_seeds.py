@@ -11,10 +11,12 @@ from typing import Any
 import pytest
 
 import roleml.essentials as rml
+from roleml.core.actor.checkpoint_file import read_frame, write_frame
 from roleml.core.builders.actor import RunActorBuilder
 from roleml.experiments.checks.launches import read_launches
 from roleml.hosting.foreground import prepare
 from roleml.hosting.launch import Launch
+from roleml.messaging.codec import Body, Codec
 from roleml.shared.default_arguments import with_model_seed
 from roleml.simulation import Experiment
 from tests.actors import DEADLINE_S, Actors
@@ -91,23 +93,68 @@ def test_an_own_seed_in_a_list_only_changes_the_model() -> None:
 def test_a_resumed_actor_keeps_the_seeds_with_which_it_began() -> None:
     config = {"profiles": [actor(checkpoint="saved", resume=True)], "experiment": {"seed": 3}}
     assert seeds_of(config) == (13, 23)
-    assert Path("saved/a.checkpoint").exists()
-    assert seeds_of(config) == (13, 23)
+    assert [file.name for file in Path("saved").iterdir()] == ["a.checkpoint"]
+    Path("saved").rename("moved")
+    assert seeds_of({**config, "profiles": [actor(checkpoint="moved", resume=True)]}) == (13, 23)
 
 
-def test_all_actors_keep_the_defaults_in_a_run_that_has_begun_with_them() -> None:
-    def seeds_in_list(*names: str, resume: bool = True) -> tuple[int, int]:
-        profiles = [actor(name, checkpoint="saved", resume=resume) for name in names]
-        return seeds_of({"profiles": profiles, "experiment": {"seed": 3}})
-
-    builder = RunActorBuilder()  # like 1.5.0, it saves no settings
-    builder.load_config(actor(checkpoint="saved", seed=3))
+def save_as_1_5_0(config: dict[str, Any]) -> None:
+    """Save a checkpoint of objects with their default seeds, and without settings."""
+    builder = RunActorBuilder()
+    builder.load_config(config)
     with builder.build() as old:
         old.start()
         old.save_checkpoint()
+    remove_from_checkpoint("settings")
+
+
+def remove_from_checkpoint(key: str) -> None:
+    file, codec = Path("saved/a.checkpoint"), Codec()
+    content = codec.decode(Body.from_frame(read_frame(file)[0]))
+    del content["roles"]["learner"][key]
+    write_frame(file, codec.encode(content))
+
+
+def seeds_in_list(*names: str, resume: bool = True) -> tuple[int, int]:
+    profiles = [actor(name, checkpoint="saved", resume=resume) for name in names]
+    return seeds_of({"profiles": profiles, "experiment": {"seed": 3}})
+
+
+def test_all_actors_keep_the_defaults_in_a_run_that_has_begun_with_them() -> None:
+    save_as_1_5_0(actor(checkpoint="saved", seed=3))
     with pytest.raises(rml.CheckpointError, match="--resume"):
         seeds_in_list("a", "b", resume=False)
     assert [seeds_in_list(*names) for names in ("ab", "ba", "ab")] == [(10, 20)] * 3
+
+
+@pytest.mark.parametrize("has_preset", [False, True])
+def test_the_settings_tell_the_seeds_of_a_run_that_2_0_0_has_continued(has_preset: bool) -> None:
+    config = actor(checkpoint="saved", seed=3)
+    if has_preset:
+        elements = config["roles"]["learner"].pop("impl")
+        config["element_preset"] = {f"{__name__}.Learner": {"elements": elements}}
+    save_as_1_5_0(config)
+    assert seeds_of(config | {"resume": True}) == (10, 20)
+    remove_from_checkpoint("began_in_1x")
+    assert seeds_of(config | {"resume": True}) == (10, 20)
+    assert [seeds_of(config | {"checkpoint": "new", "resume": True}) for _ in range(2)] == [(13, 20)] * 2
+
+
+def test_an_actor_without_seeded_objects_remembers_the_defaults_for_the_others() -> None:
+    server = actor(rows={"seed": 1}, checkpoint="saved", seed=3)
+    server["roles"]["learner"]["impl"]["model"]["constructor_args"] = {"seed": 1}
+    save_as_1_5_0(server)
+    profiles = [server | {"resume": True}, actor("b", checkpoint="saved", resume=True)]
+    seeds_of({"profiles": profiles, "experiment": {"seed": 3}})
+    assert seeds_of({"profiles": profiles[::-1], "experiment": {"seed": 3}}) == (10, 20)
+
+
+def test_the_damaged_checkpoint_of_another_actor_does_not_stop_this_one() -> None:
+    Path("saved").mkdir()
+    Path("saved/b.checkpoint").write_text("damaged")
+    assert seeds_in_list("a", "b") == (13, 23)
+    with pytest.raises(rml.CheckpointError, match="damaged"):
+        seeds_in_list("b", "a")
 
 
 class Sampler(rml.Role):

@@ -46,6 +46,7 @@ UNCHECKED_FORMAT = 1  # the same content without a checksum
 BEGIN_ANEW = "restore the file from a copy, or delete it to start again"
 SUFFIX = ".checkpoint"
 RESUME_MARK_SUFFIX = ".resumed"
+_BEGAN_IN_1X = "began_in_1x"
 
 
 class CheckpointError(RoleMLError):
@@ -119,6 +120,7 @@ class Checkpoints:
         self._unsaved = Unsaved()
         #: True once a role has saved all roles, and so decides itself when they are saved
         self._saves_all = False
+        self._began_in_1x = False
         if self.path is not None:
             try:
                 require_writable(self.path.parent)  # now, and not after the first hour of work
@@ -407,7 +409,9 @@ class Checkpoints:
                 part["state"] = role.state_dict()
         if not any(part.values()) and "state" not in part:
             return number, {}
-        origin = {"settings": self._settings.get(name), "deployment": self.deployment}
+        origin: dict[str, Any] = {"settings": self._settings.get(name), "deployment": self.deployment}
+        if self._began_in_1x:
+            origin[_BEGAN_IN_1X] = True
         return number, {**part, **origin, "number": number, "rounds": role.configured_rounds}
 
     def _other_parts(self, path: Path, parts: Mapping[str, Any]) -> dict[str, Any]:
@@ -443,6 +447,7 @@ class Checkpoints:
             )
         logger.info("actor %s continues from the checkpoint of %s", self._actor, content["saved"])
         self._waiting = dict(content["roles"])
+        self._began_in_1x = began_in_1x(self._waiting)
         self._kept = {name: part.get("number", 1) for name, part in self._waiting.items()}
         self._last_numbers = dict(self._kept)
         self._numbers = itertools.count(max(self._kept.values(), default=0) + 1)
@@ -467,6 +472,11 @@ def read_saved_roles(folder: Path, actor: str) -> Mapping[str, Any]:
     """Return the saved part of each role in an actor's checkpoint, or none if `folder` has no such file."""
     path = folder / f"{actor}{SUFFIX}"
     return _read_content(path, actor, Codec())["roles"] if exists(path) else {}
+
+
+def began_in_1x(saved_roles: Mapping[str, Any]) -> bool:
+    """Return True if RoleML 1.x, which saved no settings, has written this checkpoint or an earlier one."""
+    return any(part.get(_BEGAN_IN_1X) or "settings" not in part for part in saved_roles.values())
 
 
 def _read_content(path: Path, actor: str, codec: Codec) -> dict[str, Any]:
