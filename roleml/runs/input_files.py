@@ -14,6 +14,7 @@ from roleml.library.conductor.helpers import unescaped
 from roleml.runs.settings import Setting, replaced, settings
 from roleml.shared.collections.nested import value_at
 from roleml.shared.paths import exists
+from roleml.shared.yaml_files import KeyPath
 
 #: the name of the checksum in the settings of a run
 DATA_CHECKSUM = "data_checksum"
@@ -89,9 +90,15 @@ def input_checksums(config: Any, began: float) -> dict[str, str]:
     return checksums
 
 
-def changed_inputs(checksums: Mapping[str, str]) -> list[str]:
-    """Return the paths in a result of `input_checksums` that still exist, but with another content."""
-    return [name for name, before in checksums.items() if _checksum_of([Path(name)]) not in (before, None)]
+def changed_inputs(checksums: Mapping[str, str], before: Any, now: Any) -> list[str]:
+    """Return the paths in the `input_checksums` of a configuration that still exist, with another content.
+
+    The project may have moved, so each path is looked up where the configuration `now` has it.
+    """
+    old, new = _absolute_paths(before), _absolute_paths(now)
+    moved = {unescaped(old[keys]): unescaped(new[keys]) for keys in old.keys() & new.keys()}
+    paths = {moved.get(name, name): checksum for name, checksum in checksums.items()}
+    return [name for name, checksum in paths.items() if _checksum_of([Path(name)]) not in (checksum, None)]
 
 
 def data_paths(config: Any) -> list[Path]:
@@ -125,7 +132,7 @@ def with_moved_paths(before: Any, now: Any, homes: Collection[Path], *, has_chec
         has_checksum: True if the caller also compares the data's checksum. Otherwise, data may only move
             together with their project.
     """
-    new_paths = {setting.path: setting.value for setting in settings(now) if _is_absolute_path(setting.value)}
+    new_paths = _absolute_paths(now)
     changed = []
     moves = set()
     for setting in settings(before):
@@ -158,6 +165,10 @@ def _files_differ(old: str, new: str) -> bool:
     """Return True if both paths are readable files, and their contents differ."""
     are_files = all(os.path.isfile(path) and os.access(path, os.R_OK) for path in (old, new))
     return are_files and not filecmp.cmp(old, new, shallow=False)
+
+
+def _absolute_paths(config: Any) -> dict[KeyPath, str]:
+    return {setting.path: setting.value for setting in settings(config) if _is_absolute_path(setting.value)}
 
 
 def _is_absolute_path(value: Any) -> bool:

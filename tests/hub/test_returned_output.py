@@ -232,6 +232,16 @@ def test_output_outlasts_restarts_of_the_hub_and_the_site_and_lost_answers(lab):
     assert [each.name for each in (lab.folder / "returned").iterdir()] == ["1"]
 
 
+def test_a_moved_site_returns_the_files_of_an_ended_run(lab):
+    (lab.begin() / "rows.csv").write_text("7,41.2")
+    lab.end()
+    lab.machine.folder = lab.machine.folder.rename(lab.folder / "moved")
+    lab.start_site()
+    lab.machine.want()
+    lab.send()
+    assert lab.files()["sites/w1/rows.csv"] == b"7,41.2"
+
+
 def test_a_restarted_hub_knows_which_absent_site_has_unsent_output(lab):
     def check_in():
         lab.state.schedule.check_in("north", CheckIn(sending=lab.machine.parts.sending()), lab.state.now())

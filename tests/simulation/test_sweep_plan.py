@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from pathlib import Path
@@ -10,9 +11,10 @@ from typing import Any
 import pytest
 
 from roleml.runs.folder import CONFIG, OUTCOME
+from roleml.runs.input_files import INPUT_CHECKSUMS, input_checksums
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
-from roleml.shared.yaml_files import load_yaml
+from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation import Experiment
 from roleml.simulation.sweep import pool
 from roleml.simulation.sweep.options import SweepOptions, read_sweep
@@ -189,3 +191,24 @@ def test_a_run_that_was_ended_early_keeps_the_reason(tmp_path: Path) -> None:
     assert (run.ended_early, run.done, read.state, read.reason) == (True, False, "interrupted", "too bad")
     with pytest.raises(CommandError, match="lr was 1"):
         PlannedRun(tmp_path, {"lr": 2}).refuse_other_results()
+
+
+def test_a_moved_sweep_keeps_its_run_and_notices_an_edited_input(tmp_path: Path) -> None:
+    def config_in(project: Path) -> dict[str, Any]:
+        return dict(experiment(project, weights=str(project / "weights.txt")).config)
+
+    first, moved = tmp_path / "first", tmp_path / "moved"
+    first.mkdir()
+    (first / "weights.txt").write_text("1")
+    config = config_in(first)
+    with Run.begin(first / "sweep", settings=config) as run:
+        run.details[INPUT_CHECKSUMS] = input_checksums(config, math.inf)
+        save_yaml(run.folder / CONFIG, config)
+        (run.folder / OUTCOME).write_text("{}")
+    first.rename(moved)
+    again = PlannedRun(moved / "sweep", config_in(moved))
+    assert again.done
+    again.refuse_other_results()
+    (moved / "weights.txt").write_text("2")
+    with pytest.raises(CommandError, match=r"weights\.txt has changed"):
+        again.refuse_other_results()

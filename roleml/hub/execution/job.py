@@ -6,13 +6,14 @@ import json
 import os
 import signal
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import Assignment, from_mapping
 from roleml.hub.common.submission import Study
 from roleml.hub.common.untrusted_files import open_regular_file, replace_entry
+from roleml.hub.site_rules.run_files import results_folder
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.library.floors import LOADER_WORKERS, SITE_ENCODING, SUBMITTED
 from roleml.messaging.rabbitmq.errors import Limit
@@ -84,6 +85,12 @@ class Job:
         """Return the job in the folder of a part. Raises CommandError if it has a later format."""
         file = folder / JOB
         return from_mapping(Job, checked_content(json.loads(file.read_text(encoding="utf-8")), file))
+
+    @staticmethod
+    def restore(folder: Path) -> Job:
+        """Work like `read` for a part of an earlier process. The machine's folder may have moved since."""
+        job = Job.read(folder)
+        return replace(job, results=str(results_folder(folder.parent.parent, job.run_id)))
 
     def write(self, folder: Path) -> None:
         """Store the job in the folder of a part."""

@@ -12,12 +12,13 @@ import secrets
 import threading
 from collections.abc import Collection
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import Assignment, from_mapping
 from roleml.hub.common.returned import PrintedLine
+from roleml.hub.site_rules.run_files import results_folder
 from roleml.library.recorder.writers import open_to_append
 from roleml.shared.files_in_use import delete_folder
 from roleml.shared.replacing import replace_text
@@ -92,7 +93,7 @@ class Outbox:
 
 
 class Outboxes:
-    """All outboxes of a machine, in one folder. Thread-safe."""
+    """All outboxes of a machine, in one subfolder of the machine's folder. Thread-safe."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -110,6 +111,8 @@ class Outboxes:
             except OSError, TypeError, ValueError:  # its creation or its removal was interrupted
                 _delete(folder)
             else:
+                results = results_folder(self._folder.parent, Path(label.results).name)
+                label = replace(label, results=str(results))  # the machine's folder may have moved
                 with self._lock:
                     self._boxes.append(Outbox(folder, label, self.has_news))
         self.has_news.set()

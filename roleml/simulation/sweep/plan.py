@@ -147,7 +147,8 @@ class PlannedRun:
         saved = (run.settings or {}).get(DATA_CHECKSUM)
         if not changed and saved is not None and saved != data_checksum(self.config):
             changed.append("its data files have changed")
-        changed += [f"{path} has changed" for path in changed_inputs(run.details.get(INPUT_CHECKSUMS, {}))]
+        inputs = changed_inputs(run.details.get(INPUT_CHECKSUMS, {}), run.settings, self.config)
+        changed += [f"{path} has changed" for path in inputs]
         edited = changed_modules(self.folder / CODE, self.sources, self.config)
         changed += [f"{name} has been edited" for name in edited]
         if changed:

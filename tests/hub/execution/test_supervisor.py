@@ -449,15 +449,19 @@ def test_a_machine_that_cannot_log_in_again_ends_its_processes_until_it_is_back(
     assert len(machine.started) == 2
 
 
+@pytest.mark.parametrize("has_moved", [False, True])
 @pytest.mark.parametrize(("has_ended", "servers"), [(False, 1), (True, 0)])
 def test_a_run_that_has_ended_without_a_server_gets_a_last_one(
-    machine: Machine, has_ended: bool, servers: int
+    machine: Machine, has_ended: bool, servers: int, has_moved: bool
 ) -> None:
     machine.begin(ONE, name=HUB)
     with Run.begin(machine.folder / "runs" / "1") as run:
         killed = (run.folder / "run.json").read_bytes()
     if not has_ended:
         (run.folder / "run.json").write_bytes(killed)
+    if has_moved:
+        part = machine.folder / "parts" / "one"
+        replace(Job.read(part), results=str(machine.folder / "earlier place" / "runs" / "1")).write(part)
     machine.begin(name=HUB)
     assert (machine.folder / "parts" / "one" / module.STOPPED).exists() == bool(servers)
     machine.end(-9)

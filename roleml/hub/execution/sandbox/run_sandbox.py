@@ -235,7 +235,7 @@ def reclaim_part(folder: Path) -> None:
     with suppress(OSError, ValueError, TypeError, CommandError):  # then no process has started in it
         if not os.access(folder, os.R_OK | os.W_OK | os.X_OK):
             folder.chmod(0o700)
-        job = Job.read(folder)
+        job = Job.restore(folder)
         if job.settings.sandbox is not None:
             RunSandbox(job, folder, ()).close()
 
