@@ -19,7 +19,7 @@ from roleml.library.prediction.calibration import OWN, Calibration, read_calibra
 from roleml.library.prediction.client_weights import clients_file, read_client_weights
 from roleml.library.prediction.ended_alarms import recently_ended_alarms
 from roleml.library.prediction.predictor import Predictor
-from roleml.library.prediction.saved import needs_model, predictor_of
+from roleml.library.prediction.saved import needs_model, predictor_of, with_own_pretrained
 from roleml.library.trees.forest import Forest
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
@@ -243,7 +243,7 @@ def description_in(folder: Path) -> dict[str, Any]:
             raise CommandError(f"{file} cannot be read: {error}") from error
         if not description.keys() >= {"model", "options"}:
             raise CommandError(f"{file} cannot be read: it does not describe a model")
-        return description
+        return with_own_pretrained(description, folder)
     run = Run.read(folder)
     has_weights = any(folder.glob("model.*"))
     from_config = None

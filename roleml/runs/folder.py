@@ -46,6 +46,8 @@ CODE = "code.zip"
 CONFIG = "config.yaml"
 #: the model's arguments and the preparation of the data, with which a complete run predicts
 PREDICTOR = "predictor.json"
+#: its key with the name of a model's lineage on sites: the `nonce` of the first run
+LINEAGE = "lineage"
 #: hashes of the rows with their splits, for a later `start_from`: see `library/data/known_rows.py`
 KNOWN_ROWS = "known-rows.npz"
 #: the scales and thresholds with which a model flags anomalies: see `library/prediction/calibration.py`

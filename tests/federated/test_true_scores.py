@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,8 +14,12 @@ import pandas as pd
 import pytest
 
 from roleml import federated
+from roleml.experiments.short_form.earlier import stored_model
+from roleml.experiments.short_form.looking import look
 from roleml.library.caveats import CaveatKind
 from roleml.library.data import data, read
+from roleml.library.prediction import saved
+from roleml.runs.run import Run
 
 pytestmark = [pytest.mark.slow, pytest.mark.extra]
 
@@ -92,7 +97,8 @@ def test_statistics_describe_all_columns() -> None:
 @contextmanager
 def without_guesses(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(data, "guesses_for", lambda _: [])
+        for module in (data, saved):
+            earlier_release.setattr(module, "guesses_for", lambda _: [])
         yield
 
 
@@ -150,6 +156,89 @@ def test_no_row_that_has_trained_tests_while_a_file_grows(form: str) -> None:
         assert not has_caveat(run)
         trained |= set(rows.index[run.data.indices("train")])
         start = run.folder
+
+
+def forget(folder: str, *, release: str | None = None) -> None:
+    """Remove the known rows of a run, and with a `release`, also the names of its guesses."""
+    Path(folder, "known-rows.npz").unlink(missing_ok=True)
+    if release is not None:
+        description = json.loads(Path(folder, "predictor.json").read_bytes())
+        del description["guesses"]
+        Path(folder, "predictor.json").write_text(json.dumps(description))
+        run = Run.read(Path(folder))
+        run.versions["roleml"] = release
+        run.save()
+
+
+def splits_of(run: Any) -> list[list[int]]:
+    return [run.data.indices(part).tolist() for part in ("train", "validation", "test")]
+
+
+def some_repeated(count: int, seed: int = 0) -> pd.DataFrame:
+    """Return rows whose identifier is no input even without guesses, since it has too many values."""
+    return noise(count, seed).assign(patient_id=[f"P{row % (count * 3 // 4)}" for row in range(count)])
+
+
+@pytest.mark.first_rows(2)
+@pytest.mark.parametrize("name", ["patients", "windows"])
+@pytest.mark.parametrize("form", ["plain", "read", "own test", "resumed"])
+def test_a_model_without_guesses_passes_its_split_on(name: str, form: str, monkeypatch: Any) -> None:
+    source = some_repeated(400) if name == "patients" else SOURCES[name]
+
+    def run(output: str, **options: Any) -> Any:
+        if form == "read":
+            return train("mlp", read(source, clients=2), clients=None, output=output, **options)
+        if form == "own test":
+            options["test"] = noise(50, 1).assign(patient_id="new") if name == "patients" else windows(120, 1)
+        if form == "resumed":
+            options |= {"checkpoint": f"saved-{output}", "resume": True}
+            train("mlp", source, output=output, **options)
+            options["rounds"] = 2
+        return train("mlp", source, output=output, **options)
+
+    with without_guesses(monkeypatch):
+        expected = splits_of(run("first"))
+    forget("first", release="1.5.0")
+    assert splits_of(run("unrelated")) != expected
+    for start, output in (("first", "second"), ("second", "third")):
+        continued = run(output, start_from=start)
+        assert (splits_of(continued), has_caveat(continued)) == (expected, False)
+        forget(output)
+
+
+def test_a_model_without_guesses_gets_a_group_on_other_data(monkeypatch: Any) -> None:
+    with without_guesses(monkeypatch):
+        train("mlp", some_repeated(400), output="first")
+    forget("first", release="1.5.0")
+    trained, _, tested = splits_of(train("mlp", some_repeated(800, 1), start_from="first"))
+    assert {row % 600 for row in trained}.isdisjoint(row % 600 for row in tested)
+
+
+@pytest.mark.parametrize("release", [None, "2.0.0"])
+def test_a_later_guess_does_not_change_the_split_of_a_model(release: str | None, monkeypatch: Any) -> None:
+    expected = splits_of(train("mlp", noise(300), output="first"))
+    forget("first", release=release)
+    usual, open_source = data.guesses_for, data.open_source
+
+    def open_with_new_guess(*arguments: Any, guesses: Any, **options: Any) -> Any:
+        source = open_source(*arguments, guesses=guesses, **options)
+        if "new" in guesses:
+            source.groups = np.arange(300) // 10
+        return source
+
+    monkeypatch.setattr(data, "open_source", open_with_new_guess)
+    for module in (data, saved, look, stored_model):
+        monkeypatch.setattr(module, "guesses_for", lambda options: [*usual(options), "new"])
+    assert splits_of(train("mlp", noise(300))) != expected
+    assert splits_of(train("mlp", noise(300), start_from="first")) == expected
+
+
+def test_a_group_that_is_only_guessed_later_lets_no_trained_row_test() -> None:
+    rows = noise(400)
+    trained, _, tested = splits_of(train("mlp", rows, output="first"))
+    grouped = train("mlp", rows.assign(patient_id=np.arange(400) % 25), start_from="first")
+    assert (splits_of(grouped)[2], has_caveat(grouped)) == (tested, False)
+    assert splits_of(grouped)[0] == trained
 
 
 def test_a_new_visit_follows_its_patient(capsys: Any) -> None:

@@ -425,6 +425,7 @@ def test_sites_learn_the_same_answers_as_a_simulation(world: World, mine: Any) -
     personal = federated.load(folder)
     assert personal.predict(["w1 w2"]) == expected
     assert Path(personal.model.name_or_path).is_relative_to(folder)
+    assert federated.load(shutil.move(folder, "moved")).predict(["w1 w2"]) == expected
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,8 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from roleml import federated
+from roleml.hub.at_user import packing
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.schema_study import study_guesses, study_options
 from roleml.hub.site_rules.rules import SAFE_RULES
@@ -139,6 +142,44 @@ def test_no_row_that_has_trained_tests_in_an_open_run_while_the_files_grow(
         assert any(trained.values())
         assert not has_caveat(seen)
         start = str(seen.folder)
+
+
+def as_of_1_5_0(folder: Path) -> str:
+    """Remove the keys of a run's model that 1.5.0 did not store, and return its folder."""
+    description = json.loads((folder / "predictor.json").read_bytes())
+    del description["guesses"], description["lineage"]
+    (folder / "predictor.json").write_text(json.dumps(description))
+    return str(folder)
+
+
+@pytest.mark.first_rows(1)
+@pytest.mark.parametrize("rules", [SAFE_RULES, {}], ids=["invited", "without rules"])
+def test_sites_keep_the_split_of_a_model_without_guesses(
+    rules: Any, sites: Sites, used_rows: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_tables(sites, 400, patient_id=np.arange(400) % 50)
+    sites.secret = "secret"  # the checksums of the data then prove the split
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(packing, "with_guesses", lambda config, _: config)
+        start = as_of_1_5_0(finished(sites.run(network_run(), rules)).folder)
+    expected = dict(used_rows)
+    assert {row % 50 for row in expected["north", "train"]} >= {row % 50 for row in expected["north", "test"]}
+    for _ in range(2):
+        seen = finished(sites.run(network_run(start_from=start), rules))
+        assert (used_rows, has_caveat(seen)) == (expected, False)
+        start = str(seen.folder)
+
+
+def test_sites_do_not_follow_the_guesses_of_a_simulation(sites: Sites, used_rows: Any) -> None:
+    write_tables(sites, 400, patient_id=np.arange(400) % 50)
+    folder = sites.folder / "simulated"
+    options = {"clients": 2, "rounds": 1, "schema": schema(), "output": folder, "quiet": True}
+    federated.train("mlp", sites.folder / "south.csv", updates="secure-sum", **options)
+    description = json.loads((folder / "predictor.json").read_bytes())
+    (folder / "predictor.json").write_text(json.dumps(description | {"guesses": []}))
+    finished(sites.run(network_run(start_from=str(folder)), {}))
+    trained, tested = ({row % 50 for row in used_rows["north", part]} for part in ("train", "test"))
+    assert trained.isdisjoint(tested)
 
 
 def test_a_run_that_changes_values_cannot_ask_whether_all_rows_are_known(sites: Sites) -> None:

@@ -7,10 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from roleml.hub.common.checksums import CHANGED_SITES
-from roleml.hub.common.lineage import LINEAGE
 from roleml.library.caveats import CaveatKind
 from roleml.library.data.common.options import LOG_OPTIONS
-from roleml.runs.folder import RUN
+from roleml.runs.folder import LINEAGE, RUN
 from roleml.runs.notes import RunNotes
 from roleml.runs.options import OPTIONS
 from roleml.runs.place import SITE_CHECKSUMS

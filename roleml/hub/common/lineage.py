@@ -13,12 +13,10 @@ from typing import Any
 
 from roleml.hub.common.submission import Study
 from roleml.library.data.common.options import OF_FILES, listed
+from roleml.runs.folder import LINEAGE
 from roleml.runs.settings import settings
 from roleml.shared.collections.nested import mapping_at, value_at
 from roleml.shared.yaml_files import KeyPath
-
-#: the key in `predictor.json` with the name of a model's lineage: the `nonce` of its first run
-LINEAGE = "lineage"
 
 
 def is_first_of_lineage(study: Study) -> bool:

@@ -31,6 +31,7 @@ def keep_personal_model(roles: Iterable[Any], folder: Path, config: Mapping[str,
 def _write_model(role: Any, folder: Path, config: Mapping[str, Any], short: Any, model: Any) -> None:
     """Write the files that `federated.load` needs, and name their folder in the site's own log."""
     from roleml.experiments.short_form.earlier.stored_model import describe_configured_model  # needs NumPy
+    from roleml.library.prediction.saved import OWN_PRETRAINED
     from roleml.library.recorder.model_file import write_npz
 
     folder.mkdir(parents=True, exist_ok=True)
@@ -41,7 +42,7 @@ def _write_model(role: Any, folder: Path, config: Mapping[str, Any], short: Any,
         description |= {"partial": False, "short_form": plain(short)}
         pretrained = sent_pretrained_folder()
         if pretrained is not None:  # the adapters need it, and the site deletes an ended run's weights
-            copy = shutil.copytree(pretrained, folder.absolute() / "pretrained", dirs_exist_ok=True)
+            copy = shutil.copytree(pretrained, folder.absolute() / OWN_PRETRAINED, dirs_exist_ok=True)
             description["model"]["arguments"]["name"] = str(copy)
         replace_text(folder / PREDICTOR, json.dumps(description, indent=1, default=plain) + "\n")
         if value_at(description, "schema", "reconstructs"):

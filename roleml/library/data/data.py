@@ -189,9 +189,10 @@ def _read_in_one_way(
     earlier_splits = arguments.pop(EARLIER_SPLITS, None)
     if isinstance(source, Data):
         read_streams(source, in_steps=stream_rule)
-    if isinstance(source, Data) and source._given is not None and stored_decisions in _READ_AGAIN:
-        arguments = {**vars(source.options), **arguments}
-        source = source._given
+        has_other_guesses = GUESSES in arguments and source.guess_notes
+        if source._given is not None and (has_other_guesses or stored_decisions in _READ_AGAIN):
+            arguments = {**vars(source.options), **arguments}
+            source = source._given
     if isinstance(source, Data) and stored_decisions is not None and not floors().active:
         renumbered = _with_stored_numbers(source, decisions_from_text(stored_decisions))
         if renumbered is not None:

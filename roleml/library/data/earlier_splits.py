@@ -30,7 +30,10 @@ def keep_earlier_splits(data: Data, earlier: str | KnownRowsFolder) -> Data:
         return data
     known = earlier.known if isinstance(earlier, KnownRowsFolder) else KnownRows.read(Path(earlier))
     drawn = _splits_of(data)
-    splits = _kept_splits(data, drawn, known.splits_of(keys))
+    of_rows = known.splits_of(keys)
+    splits = _kept_splits(data, drawn, _lowest_in_groups(of_rows, data.source.groups))
+    if data.options.group is None and (of_rows[splits == _TEST] == _TRAIN).any():
+        splits = _kept_splits(data, drawn, of_rows)  # a guessed group has left nothing else to test
     kept = copy.copy(data) if np.array_equal(splits, drawn) else data._with_splits(splits, KEPT_SPLITS)
     kept.has_unseen_test = known.rules_out_training(keys, kept.parts.indices("test"))
     if isinstance(earlier, KnownRowsFolder):
@@ -70,6 +73,16 @@ def _record(keys: Array, splits: Array, *, is_complete: bool) -> KnownRows:
     return KnownRows.of(keys[is_used], splits[is_used], is_complete=is_complete)
 
 
+def _lowest_in_groups(splits: Array, groups: Array | None) -> Array:
+    """Return for each row the lowest split number in its group, so that a new visit follows its patient."""
+    if groups is None:
+        return splits
+    _, group = np.unique(groups, return_inverse=True)
+    lowest = np.full(group.max() + 1, UNKNOWN, np.int8)
+    np.minimum.at(lowest, group, splits)
+    return np.asarray(lowest[group])
+
+
 def _kept_splits(data: Data, drawn: Array, earlier: Array) -> Array:
     """Return each row's split number, given the one that a new run has `drawn`, and its `earlier` one.
 
@@ -77,11 +90,6 @@ def _kept_splits(data: Data, drawn: Array, earlier: Array) -> Array:
     """
     source = data.source
     is_drawn = (source.parts == _TRAIN) & (drawn != LEFT_OUT)
-    if source.groups is not None:  # a new visit follows its patient
-        _, group = np.unique(source.groups, return_inverse=True)
-        lowest = np.full(group.max() + 1, UNKNOWN, np.int8)
-        np.minimum.at(lowest, group, earlier)
-        earlier = lowest[group]
     if not (is_drawn & (drawn > earlier)).any():
         return drawn
 

@@ -14,10 +14,13 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
+from roleml.library.data.common.decisions import decisions_from_text
+from roleml.library.data.common.guesses import GUESSES, guesses_for
 from roleml.library.data.common.options import (
     LOG_OPTIONS,
     NEW_DATA,
     OF_FILES,
+    STORED_DECISIONS,
     DataOptions,
     check_valid_ranges,
     log_options_in_use,
@@ -42,6 +45,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, as_plain
+from roleml.shared.paths import is_dir
 from roleml.shared.signatures import signature_of
 from roleml.shared.suggestions import did_you_mean
 
@@ -50,6 +54,8 @@ Config = dict[str, Any]
 FORMAT = 1
 #: the file of boosted trees
 MODEL_FILE = "model.json"
+#: the subfolder in which a site's personal model has the pretrained model that its adapters need
+OWN_PRETRAINED = "pretrained"
 _OF_DATA = (
     *NEW_DATA,
     *"columns text files size grey pixel_range scale_pixels normalize batch_size raw".split(),
@@ -83,6 +89,8 @@ def predictor_description(
                 found |= _series_facts(data)
     if element["class"] == "trees":
         return {**found, "options": stored_data_options(given)}
+    decisions = decisions_from_text(given[STORED_DECISIONS]) if STORED_DECISIONS in given else {}
+    found[GUESSES] = list(decisions.get(GUESSES, given.get(GUESSES, guesses_for(given))))
     if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
         found["partial"] = make_algorithm(algorithm).partial is True
     if given.get("schema"):
@@ -181,6 +189,14 @@ def stored_column_scales(description: Mapping[str, Any]) -> ColumnScales:
 def _described_model(element: Mapping[str, Any]) -> Config:
     model = ModelChoice.of_handwritten(element)
     return {"class": as_plain(model.wrapper), **model.framework.store(as_plain(model.arguments))}
+
+
+def with_own_pretrained(description: Config, folder: Path) -> Config:
+    """Return a description that names the present place of the pretrained model in its `folder`, if any."""
+    name = value_at(description, "model", "arguments", "name")
+    if Path(str(name)).name == OWN_PRETRAINED and is_dir(folder / OWN_PRETRAINED):
+        description["model"]["arguments"]["name"] = str(folder.absolute() / OWN_PRETRAINED)
+    return description
 
 
 def needs_model(description: Mapping[str, Any]) -> str | None:

@@ -10,17 +10,20 @@ from typing import Any
 
 from roleml.core.advisories import advisory
 from roleml.experiments.short_form.compiling.description import Description
-from roleml.library.data.common.options import OF_FILES
+from roleml.library.data.common.guesses import GUESSES, GUESSES_OF_2_0, guesses_for
+from roleml.library.data.common.options import OF_FILES, listed
 from roleml.library.models.files import model_file
 from roleml.library.prediction.saved import (
     MODEL_FILE,
     predictor_description,
     refuse_own_transforms,
     stored_data_options,
+    with_own_pretrained,
 )
 from roleml.library.trees.forest import Forest
-from roleml.runs.folder import CONFIG, PREDICTOR
-from roleml.shared.collections.nested import value_at
+from roleml.runs.folder import CONFIG, KNOWN_ROWS, LINEAGE, PREDICTOR, RUN
+from roleml.runs.run import Run
+from roleml.shared.collections.nested import mapping_at
 from roleml.shared.errors import option_error
 from roleml.shared.named import Named
 from roleml.shared.paths import exists, is_file
@@ -52,7 +55,7 @@ class StoredModel:
             raise option_error("start_from", text) from error
         if not isinstance(description, dict) or not description.keys() >= {"model", "options"}:
             raise option_error("start_from", f"has a damaged {folder / PREDICTOR}")
-        return StoredModel(folder, description)
+        return StoredModel(folder, with_own_pretrained(description, folder))
 
     @property
     def is_trees(self) -> bool:
@@ -78,6 +81,30 @@ class StoredModel:
             return dict(self.description["schema"])
         classes = Forest.load(self.file).problem.classes
         return {"task": "classification" if classes else "regression", "classes": classes}
+
+    @property
+    def is_simulated(self) -> bool:
+        """True if the model's run has read its data in one place, and not on sites."""
+        return "test_checksum" in self.description
+
+    @property
+    def written_options(self) -> Mapping[str, Any]:
+        """The options that the user has given to the model's run. Handwritten roles have none."""
+        return mapping_at(self.description, "short_form", "federated")
+
+    @property
+    def guesses(self) -> list[str]:
+        """The names of the guesses with which the model's run has split its data: see `guesses.py`."""
+        recorded = self.description if GUESSES in self.description else self.read_arguments(GUESSES)
+        if GUESSES in recorded:
+            return list(map(str, listed(recorded[GUESSES])))
+        usual = guesses_for(self.written_options)
+        if "data" not in self.written_options and not is_file(self.folder / CONFIG):
+            return usual  # a site's copy of a delivered model does not describe its run
+        is_of_2_0 = LINEAGE in self.description or is_file(self.folder / KNOWN_ROWS)
+        if not is_of_2_0 and self.is_simulated and is_file(self.folder / RUN):  # noise leaves no known rows
+            is_of_2_0 = not Run.read(self.folder).began_before((2, 0))
+        return [name for name in usual if name in GUESSES_OF_2_0] if is_of_2_0 else []
 
     def data_options(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Return the options, besides the schema, that turn other data into this model's inputs and labels.
@@ -125,7 +152,7 @@ def omitted_reader_warnings(options: Mapping[str, Any], folder: Path) -> list[st
         stored = StoredModel.at(str(folder / options["start_from"]))
     except ValueError:  # a file with only weights
         return []
-    reader = value_at(stored.description, "short_form", "federated", "reader")
+    reader = stored.written_options.get("reader")
     if not reader:
         return []
     return [

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,7 +22,7 @@ from roleml.experiments.short_form.looking.models import build_once, rehearsed_m
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.experiments.short_form.looking.table_decisions import decide_tables
 from roleml.experiments.short_form.looking.tested_model import decide_test, with_stored_preprocessing
-from roleml.library.data.common.guesses import GUESSES
+from roleml.library.data.common.guesses import GUESSES, guesses_for
 from roleml.library.data.common.options import detector_defaults
 from roleml.library.data.divided_data import require_trainable
 from roleml.library.data.series.options import SERIES_OPTIONS
@@ -67,7 +68,7 @@ def choose_batches(plan: Plan, stored: StoredDecisions | None, *, tries: bool = 
     if plan.options.test_only:
         return with_stored_preprocessing(plan)
     stored = stored or StoredDecisions()
-    orders_classes = tries and stored.is_new
+    is_beginning = tries and stored.is_new
     tries = tries and not plan.uses_columns
     if stored.lacks_guesses:
         plan = plan.assuming(**{GUESSES: []})
@@ -77,6 +78,8 @@ def choose_batches(plan: Plan, stored: StoredDecisions | None, *, tries: bool = 
             return with_held_out_batch_sizes(continued) if tries and stored.rebatched_all_tests else continued
     if stored.is_new and not (stored.lacks_detector_defaults or plan.uses_columns):
         plan = _with_detector_defaults(plan)
+    if is_beginning and not (stored.lacks_guesses or plan.uses_columns):
+        plan = _with_split_of_model(plan)
     try:
         guessed = adapt_data_to_model(plan) if tries else plan
     except ValueError:  # today's rules may refuse the data with which a resumed run began
@@ -84,7 +87,7 @@ def choose_batches(plan: Plan, stored: StoredDecisions | None, *, tries: bool = 
         if continued is plan:
             raise
         return adapt_data_to_model(continued)
-    if orders_classes:
+    if is_beginning:
         guessed = with_positive_class(guessed, stored.classes_of_sweep or ())
     if stored.assumed is None:
         return guessed.continuing(stored)
@@ -104,6 +107,28 @@ def _with_detector_defaults(plan: Plan) -> Plan:
     if earlier is not None and "calibrate" in defaults:
         defaults["calibrate"] = earlier.stored.description["options"].get("calibrate", "client")
     return plan.assuming(**defaults) if defaults else plan
+
+
+def _with_split_of_model(plan: Plan) -> Plan:
+    """Return a plan that splits the data with the guesses of the model in `start_from`, instead of today's.
+
+    Other data get today's guesses. A simulation can tell that; sites are assumed to have the same data.
+    """
+    if plan.options.data is None or plan.earlier is None:
+        return plan
+    model = plan.earlier.stored
+    usual = guesses_for(plan.given)
+    guesses = model.guesses
+    if guesses == usual or guesses_for(model.written_options) != usual:  # or the user asks for another split
+        return plan
+    former = plan.assuming(**{GUESSES: guesses})
+    with suppress(ValueError):  # the data need today's guesses, or else their next reading reports it
+        if former.data is None:
+            return plan if model.is_simulated else former
+        # no guess applies to samples that the user's code makes, and a stream may allow only one reading
+        if former.data.source.may_change or not adapt_data_to_model(former).changes_test:
+            return former
+    return plan
 
 
 def decide(plan: Plan) -> Decisions:

@@ -220,7 +220,7 @@ class Plan(PlanOptions):
                 raise option_error("data", "are not divided; pass 'clients' or 'by' to 'read'")
             if self._hides_rare_names and not source.options.schema:
                 _require_no_rare_names(source)
-            for name in (REBATCHED_PARTS, *DETECTOR_OPTIONS):
+            for name in (REBATCHED_PARTS, GUESSES, *DETECTOR_OPTIONS):
                 if name in self.assumed:
                     options[name] = self.assumed[name]
             return {**options, "seed": source.options.seed}

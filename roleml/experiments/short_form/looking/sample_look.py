@@ -60,7 +60,7 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
         return None
     stored = plan.earlier.stored
     options = stored.data_options(plan.given)
-    earlier_options = (stored.description.get("short_form") or {}).get("federated") or {}
+    earlier_options = stored.written_options
     known = {**stored.schema, **options, **earlier_options}
     for name in _DECIDING_FORMAT:
         if name in plan.given and known.get(name) not in (plan.given[name], [plan.given[name]]):

@@ -1,7 +1,9 @@
 """The guesses that keep a test score true, such as the `group` of a table with several rows per patient.
 
 `read` takes their names as the argument `GUESSES`, which users never write. A submitted run has it written
-out, so a run that was submitted without it keeps its splits and inputs.
+out, so a run that was submitted without it keeps its splits and inputs. A stored model has it in
+`predictor.json`, and passes it on through `start_from`. So a name keeps its meaning: a guess that splits the
+rows in another way needs a new name.
 """
 
 from __future__ import annotations
@@ -18,6 +20,8 @@ LATER_WINDOWS = "later-windows"
 ROW_NUMBERS = "row-numbers"
 #: A column of numbers that has the time of a log is not an input.
 LOG_TIME = "log-time"
+#: the guesses of release 2.0, whose `predictor.json` does not name them
+GUESSES_OF_2_0 = (GROUP, LATER_WINDOWS, ROW_NUMBERS, LOG_TIME)
 
 
 class Guessed(str):
