@@ -7,14 +7,15 @@
 | `each_value` | as few rows as have each value of each parameter |
 | `each_value("architecture")` | as few rows as have each value of the named parameters |
 
-Three kinds of test belong to `make test-long`:
+Four kinds of test belong to `make test-long`:
 
 - mixed runs with releases before the last one;
+- the stored hubs of releases before the two latest ones;
 - the further rows of a large matrix, including one scenario with another model, fault or broker;
 - single long scenarios, if a shorter test of their subject stays.
 
-These always stay in `make test`: privacy guards, stored samples, comparisons with independent calculations or
-with the last release, the README's commands, a test of each value of an option, and one mixed run with 1.0.0.
+These always stay in `make test`: privacy guards, all other stored samples, comparisons with independent
+calculations or with the last release, the README's commands, and a test of each value of an option.
 A direct call of pytest runs both sets.
 """
 

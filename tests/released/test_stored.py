@@ -104,17 +104,17 @@ OPENED = [
     ("a060bcd", "values conductor paused known_rows listing sweep"),
 ]
 OPENED_WITH_SECRETS = [
-    ("5c1518a", "keys hub"),
-    ("a1609ed", "records hub"),
-    ("8cd27e4", "records hub"),
-    ("bb80bcb", "endpoint hub"),
-    ("5bfe143", "audit_logs hub"),
-    ("5f2fac4", "audit_logs hub"),
-    ("701e8d1", "audit_logs hub"),
-    ("de07fb4", "hub"),
-    ("155d746", "audits hub"),
-    ("a060bcd", "hub"),
+    ("5c1518a", "keys"),
+    ("a1609ed", "records"),
+    ("8cd27e4", "records"),
+    ("bb80bcb", "endpoint"),
+    ("5bfe143", "audit_logs"),
+    ("5f2fac4", "audit_logs"),
+    ("701e8d1", "audit_logs"),
+    ("155d746", "audits"),
 ]
+#: the releases that have the sample `hub`, which starts a broker, a hub and its sites
+WITH_HUB = [version for version in FOLDERS[2:] if version != "2fab5f2"]
 
 
 @pytest.mark.slow
@@ -128,8 +128,17 @@ def test_the_runs_and_checkpoints_of_a_release_give_their_values(version: str, n
 @pytest.mark.broker
 @pytest.mark.extra
 @pytest.mark.parametrize(("version", "names"), OPENED_WITH_SECRETS)
-def test_the_hub_and_the_sites_of_a_release_give_their_values(version: str, names: str) -> None:
+def test_the_keys_and_records_of_a_release_give_their_values(version: str, names: str) -> None:
     check_samples(SAMPLES_WITH_SECRETS / version, names)
+
+
+@needs_samples_with_secrets
+@pytest.mark.broker
+@pytest.mark.extra
+@pytest.mark.parametrize("version", WITH_HUB[::-1])
+@pytest.mark.first_rows(2)
+def test_the_hub_and_the_sites_of_a_release_give_their_values(version: str) -> None:
+    check_samples(SAMPLES_WITH_SECRETS / version, "hub")
 
 
 def check_samples(folder: Path, names: str) -> None:
@@ -145,6 +154,8 @@ def test_no_sample_of_a_release_is_left_out(version: str) -> None:
     opened = {
         name for each, names in OPENED + OPENED_WITH_SECRETS if each == version for name in names.split()
     }
+    if version in WITH_HUB:
+        opened.add("hub")
     assert opened == set(json.loads((SAMPLES / version / "expected.json").read_text()))
 
 
