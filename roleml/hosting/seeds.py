@@ -15,30 +15,29 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
-from roleml.core.actor.checkpoints import CheckpointError, began_in_1x, read_saved_roles
+from roleml.core.actor.checkpoints import CheckpointError, read_saved_roles
 from roleml.core.actor.role_settings import PRESET
 from roleml.core.role.naming import to_standardized_name
 from roleml.hosting.launch import Launch, SharedSeed
 from roleml.runs.settings import settings
 from roleml.shared.default_arguments import with_model_seed, with_run_seed
-from roleml.shared.paths import is_dir
+from roleml.shared.paths import exists, is_dir
 
 
-def with_object_seeds(launch: Launch) -> Launch:
+def with_object_seeds(launch: Launch) -> Launch | None:
     """Return a launch whose objects get their default seed plus the run's, unless they have their own.
 
-    A run that has begun with the default seeds keeps them. The actor's checkpoint tells that, or else the
-    checkpoint of another actor that divides the data with it.
+    Return None if there is no seed to add, or if the run's checkpoints show that it began with the defaults.
 
     This imports the application's modules. Raises ConfigError for errors in the form of the configuration.
     """
     if not launch.seeds_objects or (
-        launch.shared_seed is None and launch.config.get("seed") in (None, -1, 0)
+        launch.shared_seed is None and launch.config.get("seed") in (None, 0, -1)
     ):
-        return launch
+        return None
     builder = launch.builder()
     if not is_dir(Path(builder.workdir)):  # building the actor reports that
-        return launch
+        return None
 
     @cache
     def seeded_configs() -> list[Any]:
@@ -47,15 +46,33 @@ def with_object_seeds(launch: Launch) -> Launch:
         with contextlib.chdir(builder.workdir):
             return _seeded_configs(launch.config, max(builder.seed, 0), launch.shared_seed)
 
-    if builder.checkpoint is not None:
-        others = () if launch.shared_seed is None else launch.shared_seed.configs
-        for position, config in enumerate([launch.config, *others]):
-            saved = _read_roles(Path(builder.workdir, builder.checkpoint), config, seeded_configs)
-            if began_in_1x(saved):
-                return launch
-            if found := _find_seeds(saved, config, seeded_configs()[position]):
-                return replace(launch, config=seeded_configs()[0]) if any(found) else launch
+    folder = None if builder.checkpoint is None else Path(builder.workdir, builder.checkpoint)
+    if folder is not None and _has_begun_without_seeds(launch, folder, seeded_configs):
+        return None
     return replace(launch, config=seeded_configs()[0])
+
+
+def _has_begun_without_seeds(launch: Launch, folder: Path, seeded_configs: Callable[[], list[Any]]) -> bool:
+    """Ask the actor's checkpoint, and if that cannot tell, those of the actors that share its seed.
+
+    Release 2.0 did not save `seeded`. It left an empty file beside the checkpoint of a run with seeds.
+    """
+    has_begun = False
+    others = () if launch.shared_seed is None else launch.shared_seed.configs
+    for position, config in enumerate([launch.config, *others]):
+        saved = _read_roles(folder, config, seeded_configs)
+        if not saved:
+            continue
+        has_begun = True
+        if any("settings" not in part for part in saved.values()):  # it is of release 1.x
+            return True
+        if any(part.get("seeded") for part in saved.values()) or exists(folder / f"{config['name']}.seeded"):
+            return False
+        if _has_added_seed(saved, config, seeded_configs()[position]):
+            return False
+        if any("seeded" in part for part in saved.values()):
+            return True
+    return has_begun
 
 
 def _read_roles(folder: Path, config: Any, import_modules: Callable[[], object]) -> Mapping[str, Any]:
@@ -69,18 +86,16 @@ def _read_roles(folder: Path, config: Any, import_modules: Callable[[], object])
     return {}
 
 
-def _find_seeds(saved_roles: Mapping[str, Any], written: Any, seeded: Any) -> list[bool]:
-    """Return for each saved object that gets a seed in the configuration `seeded` whether it had one."""
+def _has_added_seed(saved_roles: Mapping[str, Any], written: Any, seeded: Any) -> bool:
+    """Return True if a role's saved settings have a seed that the `written` configuration lacks."""
     added = _seed_paths(seeded) - _seed_paths(written)
-    found = []
+    # a role's settings have its preset without the class's name and the key `elements`
+    in_presets = {(PRESET, *path[3:]) for path in added if path[0] == PRESET}
     for role, part in saved_roles.items():
-        saved = json.loads(part["settings"] or "{}")
-        for section, owner, *path in added:
-            if section == PRESET and path[1] in saved.get(PRESET, ()):
-                found.append((PRESET, *path[1:]) in _seed_paths(saved))
-            elif saved and (section, owner) == ("roles", to_standardized_name(role)):
-                found.append(tuple(path) in _seed_paths(saved))
-    return found
+        for path in _seed_paths(json.loads(part["settings"] or "{}")):
+            if path in in_presets or ("roles", to_standardized_name(role), *path) in added:
+                return True
+    return False
 
 
 def _seed_paths(config: Any) -> set[tuple[str, ...]]:

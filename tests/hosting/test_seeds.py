@@ -106,12 +106,14 @@ def save_as_1_5_0(config: dict[str, Any]) -> None:
         old.start()
         old.save_checkpoint()
     remove_from_checkpoint("settings")
+    remove_from_checkpoint("seeded")
 
 
 def remove_from_checkpoint(key: str) -> None:
     file, codec = Path("saved/a.checkpoint"), Codec()
     content = codec.decode(Body.from_frame(read_frame(file)[0]))
-    del content["roles"]["learner"][key]
+    for part in content["roles"].values():
+        del part[key]
     write_frame(file, codec.encode(content))
 
 
@@ -135,9 +137,47 @@ def test_the_settings_tell_the_seeds_of_a_run_that_2_0_0_has_continued(has_prese
         config["element_preset"] = {f"{__name__}.Learner": {"elements": elements}}
     save_as_1_5_0(config)
     assert seeds_of(config | {"resume": True}) == (10, 20)
-    remove_from_checkpoint("began_in_1x")
+    remove_from_checkpoint("seeded")
     assert seeds_of(config | {"resume": True}) == (10, 20)
-    assert [seeds_of(config | {"checkpoint": "new", "resume": True}) for _ in range(2)] == [(13, 20)] * 2
+
+
+@pytest.mark.parametrize("has_preset", [False, True])
+def test_the_settings_tell_the_seeds_of_a_moved_checkpoint_of_2_0_0(has_preset: bool) -> None:
+    config = actor(checkpoint="saved", seed=3, resume=True)
+    if has_preset:
+        elements = config["roles"]["learner"].pop("impl")
+        config["element_preset"] = {f"{__name__}.Learner": {"elements": elements}}
+    assert seeds_of(config) == (13, 20)
+    remove_from_checkpoint("seeded")
+    assert [seeds_of(config) for _ in range(2)] == [(13, 20)] * 2
+
+
+class Reader(rml.Role):
+    model = rml.Element(Model)
+    dataset = rml.Element(Rows)
+
+    def save_checkpoint(self) -> None:
+        self.base.save_checkpoint()
+
+
+@pytest.mark.parametrize(
+    ("release", "has_side_file", "expected"),
+    [("2.1", False, (13, 23)), ("2.0", True, (13, 23)), ("2.0", False, (10, 20))],
+)
+def test_a_role_without_a_state_keeps_its_seeds(release: str, has_side_file: bool, expected: Any) -> None:
+    """Without the side file, 2.0.0 has continued a run of 1.x."""
+    center = actor(checkpoint="saved", resume=True)
+    center["roles"]["learner"]["class"] = f"{__name__}.Reader"
+    center["roles"]["sampler"] = f"{__name__}.Sampler"
+    config = {"profiles": [center], "experiment": {"seed": 3}}
+    seeds_of(config)
+    if release == "2.0":
+        remove_from_checkpoint("seeded")
+    if has_side_file:
+        Path("saved/a.seeded").touch()
+    assert seeds_of(config) == expected
+    Path("saved/a.seeded").unlink(missing_ok=True)
+    assert seeds_of(config) == expected
 
 
 def test_an_actor_without_seeded_objects_remembers_the_defaults_for_the_others() -> None:

@@ -46,7 +46,6 @@ UNCHECKED_FORMAT = 1  # the same content without a checksum
 BEGIN_ANEW = "restore the file from a copy, or delete it to start again"
 SUFFIX = ".checkpoint"
 RESUME_MARK_SUFFIX = ".resumed"
-_BEGAN_IN_1X = "began_in_1x"
 
 
 class CheckpointError(RoleMLError):
@@ -99,6 +98,8 @@ class Checkpoints:
         self.compares_settings = True
         #: the checksum of the Conductor's file, which is saved with each role
         self.deployment: str | None = None
+        #: True if `roleml run` has added the run's seed to models and datasets. It is saved with each role.
+        self.seeded = False
         #: the settings of each role that was built from a configuration, as JSON
         self._settings: dict[str, str] = {}
         self._actor = actor
@@ -120,7 +121,6 @@ class Checkpoints:
         self._unsaved = Unsaved()
         #: True once a role has saved all roles, and so decides itself when they are saved
         self._saves_all = False
-        self._began_in_1x = False
         if self.path is not None:
             try:
                 require_writable(self.path.parent)  # now, and not after the first hour of work
@@ -409,9 +409,7 @@ class Checkpoints:
                 part["state"] = role.state_dict()
         if not any(part.values()) and "state" not in part:
             return number, {}
-        origin: dict[str, Any] = {"settings": self._settings.get(name), "deployment": self.deployment}
-        if self._began_in_1x:
-            origin[_BEGAN_IN_1X] = True
+        origin = {"settings": self._settings.get(name), "deployment": self.deployment, "seeded": self.seeded}
         return number, {**part, **origin, "number": number, "rounds": role.configured_rounds}
 
     def _other_parts(self, path: Path, parts: Mapping[str, Any]) -> dict[str, Any]:
@@ -447,7 +445,6 @@ class Checkpoints:
             )
         logger.info("actor %s continues from the checkpoint of %s", self._actor, content["saved"])
         self._waiting = dict(content["roles"])
-        self._began_in_1x = began_in_1x(self._waiting)
         self._kept = {name: part.get("number", 1) for name, part in self._waiting.items()}
         self._last_numbers = dict(self._kept)
         self._numbers = itertools.count(max(self._kept.values(), default=0) + 1)
@@ -472,11 +469,6 @@ def read_saved_roles(folder: Path, actor: str) -> Mapping[str, Any]:
     """Return the saved part of each role in an actor's checkpoint, or none if `folder` has no such file."""
     path = folder / f"{actor}{SUFFIX}"
     return _read_content(path, actor, Codec())["roles"] if exists(path) else {}
-
-
-def began_in_1x(saved_roles: Mapping[str, Any]) -> bool:
-    """Return True if RoleML 1.x, which saved no settings, has written this checkpoint or an earlier one."""
-    return any(part.get(_BEGAN_IN_1X) or "settings" not in part for part in saved_roles.values())
 
 
 def _read_content(path: Path, actor: str, codec: Codec) -> dict[str, Any]:
