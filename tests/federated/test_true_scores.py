@@ -233,12 +233,23 @@ def test_a_later_guess_does_not_change_the_split_of_a_model(release: str | None,
     assert splits_of(train("mlp", noise(300), start_from="first")) == expected
 
 
-def test_a_group_that_is_only_guessed_later_lets_no_trained_row_test() -> None:
+def test_a_group_that_is_only_guessed_later_lets_no_trained_row_test(capsys: Any) -> None:
     rows = noise(400)
     trained, _, tested = splits_of(train("mlp", rows, output="first"))
-    grouped = train("mlp", rows.assign(patient_id=np.arange(400) % 25), start_from="first")
-    assert (splits_of(grouped)[2], has_caveat(grouped)) == (tested, False)
-    assert splits_of(grouped)[0] == trained
+    grouped = train("mlp", rows.assign(patient_id=np.arange(400) % 25), start_from="first", quiet=False)
+    assert splits_of(grouped)[::2] == [trained, tested]
+    assert "overrules the 'group'. The test score may be too good" in " ".join(
+        capsys.readouterr().out.split()
+    )
+
+
+def test_a_run_of_1_5_0_that_2_0_0_has_resumed_passes_its_split_on(monkeypatch: Any) -> None:
+    resumable = {"output": "first", "checkpoint": "saved", "resume": True}
+    with without_guesses(monkeypatch):
+        expected = splits_of(train("mlp", SOURCES["windows"], **resumable))
+    train("mlp", SOURCES["windows"], rounds=2, **resumable)
+    forget("first", release="2.0.0")
+    assert splits_of(train("mlp", SOURCES["windows"], start_from="first")) == expected
 
 
 def test_a_new_visit_follows_its_patient(capsys: Any) -> None:

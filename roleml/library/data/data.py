@@ -189,8 +189,8 @@ def _read_in_one_way(
     earlier_splits = arguments.pop(EARLIER_SPLITS, None)
     if isinstance(source, Data):
         read_streams(source, in_steps=stream_rule)
-        has_other_guesses = GUESSES in arguments and source.guess_notes
-        if source._given is not None and (has_other_guesses or stored_decisions in _READ_AGAIN):
+        may_undo_guesses = GUESSES in arguments and source.guess_notes
+        if source._given is not None and (may_undo_guesses or stored_decisions in _READ_AGAIN):
             arguments = {**vars(source.options), **arguments}
             source = source._given
     if isinstance(source, Data) and stored_decisions is not None and not floors().active:

@@ -16,6 +16,10 @@ from roleml.shared.errors import option_error
 
 _TRAIN, _VALIDATION, _TEST = range(len(PARTS))
 KEPT_SPLITS = "the rows that the model of 'start_from' knows keep their split, so none that has trained tests"
+_DIVIDED_GROUPS = (
+    "the model of 'start_from' has trained on rows of each group, so its split overrules the 'group'. The "
+    "test score may be too good; for a true one, train a new model"
+)
 
 
 def keep_earlier_splits(data: Data, earlier: str | KnownRowsFolder) -> Data:
@@ -32,10 +36,13 @@ def keep_earlier_splits(data: Data, earlier: str | KnownRowsFolder) -> Data:
     drawn = _splits_of(data)
     of_rows = known.splits_of(keys)
     splits = _kept_splits(data, drawn, _lowest_in_groups(of_rows, data.source.groups))
-    if data.options.group is None and (of_rows[splits == _TEST] == _TRAIN).any():
-        splits = _kept_splits(data, drawn, of_rows)  # a guessed group has left nothing else to test
-    kept = copy.copy(data) if np.array_equal(splits, drawn) else data._with_splits(splits, KEPT_SPLITS)
-    kept.has_unseen_test = known.rules_out_training(keys, kept.parts.indices("test"))
+    has_guessed_group = data.options.group is None and data.source.groups is not None
+    divides_groups = has_guessed_group and (of_rows[splits == _TEST] == _TRAIN).any()
+    if divides_groups:
+        splits = _kept_splits(data, drawn, of_rows)
+    note = _DIVIDED_GROUPS if divides_groups else KEPT_SPLITS
+    kept = copy.copy(data) if np.array_equal(splits, drawn) else data._with_splits(splits, note)
+    kept.has_unseen_test = not divides_groups and known.rules_out_training(keys, kept.parts.indices("test"))
     if isinstance(earlier, KnownRowsFolder):
         earlier.add(_record(keys, splits, is_complete=kept.has_unseen_test))
         earlier.has_unseen_test = kept.has_unseen_test

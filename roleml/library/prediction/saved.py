@@ -89,8 +89,7 @@ def predictor_description(
                 found |= _series_facts(data)
     if element["class"] == "trees":
         return {**found, "options": stored_data_options(given)}
-    decisions = decisions_from_text(given[STORED_DECISIONS]) if STORED_DECISIONS in given else {}
-    found[GUESSES] = list(decisions.get(GUESSES, given.get(GUESSES, guesses_for(given))))
+    found[GUESSES] = list(with_stored_decisions(given).get(GUESSES, guesses_for(given)))
     if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
         found["partial"] = make_algorithm(algorithm).partial is True
     if given.get("schema"):
@@ -189,6 +188,12 @@ def stored_column_scales(description: Mapping[str, Any]) -> ColumnScales:
 def _described_model(element: Mapping[str, Any]) -> Config:
     model = ModelChoice.of_handwritten(element)
     return {"class": as_plain(model.wrapper), **model.framework.store(as_plain(model.arguments))}
+
+
+def with_stored_decisions(reading: Mapping[str, Any]) -> Config:
+    """Return the arguments of `read`, overruled by the decisions that a resumed run has stored in them."""
+    decisions = decisions_from_text(reading[STORED_DECISIONS]) if STORED_DECISIONS in reading else {}
+    return {**reading, **decisions}
 
 
 def with_own_pretrained(description: Config, folder: Path) -> Config:

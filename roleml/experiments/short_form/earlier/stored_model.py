@@ -11,7 +11,7 @@ from typing import Any
 from roleml.core.advisories import advisory
 from roleml.experiments.short_form.compiling.description import Description
 from roleml.library.data.common.guesses import GUESSES, GUESSES_OF_2_0, guesses_for
-from roleml.library.data.common.options import OF_FILES, listed
+from roleml.library.data.common.options import OF_FILES, STORED_DECISIONS, listed
 from roleml.library.models.files import model_file
 from roleml.library.prediction.saved import (
     MODEL_FILE,
@@ -19,6 +19,7 @@ from roleml.library.prediction.saved import (
     refuse_own_transforms,
     stored_data_options,
     with_own_pretrained,
+    with_stored_decisions,
 )
 from roleml.library.trees.forest import Forest
 from roleml.runs.folder import CONFIG, KNOWN_ROWS, LINEAGE, PREDICTOR, RUN
@@ -95,7 +96,9 @@ class StoredModel:
     @property
     def guesses(self) -> list[str]:
         """The names of the guesses with which the model's run has split its data: see `guesses.py`."""
-        recorded = self.description if GUESSES in self.description else self.read_arguments(GUESSES)
+        recorded = self.description
+        if GUESSES not in recorded:
+            recorded = with_stored_decisions(self.read_arguments(GUESSES, STORED_DECISIONS))
         if GUESSES in recorded:
             return list(map(str, listed(recorded[GUESSES])))
         usual = guesses_for(self.written_options)
