@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any
 
 from roleml.library.data.common.reader_tools import Array
@@ -16,14 +17,16 @@ class SavedTrees:
 
     def __init__(self) -> None:
         self.forest = Forest()
+        self._file_content = b""
 
     def load_file(self, file: str | os.PathLike[str]) -> None:
         """Read the trees from the `model.json` of a run."""
         self.forest = Forest.load(file)
+        self._file_content = Path(file).read_bytes()
 
     def get_params(self) -> bytes:
-        """Return the trees as XGBoost's JSON."""
-        return self.forest.to_json()
+        """Return the content of the file, which sites compare. A release's own encoding could differ."""
+        return self._file_content
 
     def scores(self, x: Array) -> Array:
         """Return the predicted numbers, or the probabilities of the classes."""

@@ -12,6 +12,7 @@ import xgboost
 from scipy.special import expit, softmax
 
 from roleml import federated
+from roleml.library.external_validation.trees import SavedTrees
 from roleml.library.trees.forest import Forest
 from roleml.library.trees.growth import SORTED_FROM
 from roleml.library.trees.server import TreeServer
@@ -160,6 +161,13 @@ def test_a_stored_model_with_the_deprecated_encoding_is_converted_for_xgboost() 
     found = forest.to_xgboost().inplace_predict(rows)  # a warning would fail the test
     rows["admitted"] = pd.to_datetime(rows["admitted"], unit="D")
     np.testing.assert_allclose(found, forest.predict_proba(rows)[:, 1], atol=1e-5)
+
+
+def test_sites_compare_a_stored_model_in_the_encoding_of_its_release() -> None:
+    file = SAMPLES / "5c1518a/runs/trees/model.json"
+    model = SavedTrees()
+    model.load_file(file)
+    assert model.get_params() == file.read_bytes() != model.forest.to_json()
 
 
 def test_the_file_keeps_names_with_brackets(clinics: Any) -> None:
