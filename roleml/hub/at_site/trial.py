@@ -35,6 +35,7 @@ logger = logging.getLogger("roleml.hub")
 #: the folder, within that of a site, with the job and the submission of each waiting run by its digest
 WAITING = "waiting"
 TIMEOUT_S = 1800.0
+_TRIALS = "trials"
 
 
 class WaitingRuns:
@@ -53,7 +54,7 @@ class WaitingRuns:
             digest: Job(
                 Assignment(run.number, run.owner, "trial", continues_own_model=run.continues_own_model),
                 settings.without_login(),
-                "",
+                str(self._folder.parent.resolve() / _TRIALS),
                 settings_file=self._settings_file,
                 login_files=self.login_files,
             )
@@ -89,6 +90,8 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
     if not exists(stored / JOB):
         raise CommandError(f"the site has not stored run {id} for a trial; start it with 'roleml join'")
     job = Job.read(stored)
+    if job.results not in ("", str(device_folder.resolve() / _TRIALS)):  # it names the site's former files
+        raise CommandError("the site's folder has moved; start it with 'roleml join' before you try a run")
     settings = with_trusted_digest(job.settings, run.owner, run.trusted_digest)
     if job.settings_file:  # the site may have been off since the owner has written the rule
         settings = replace(settings, sandbox=read_sandbox_rule(Path(job.settings_file)))
@@ -100,8 +103,8 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
     obstacle = sandbox_obstacle(settings, device_folder, job.login_files)
     if obstacle:
         raise CommandError(f"the site does not try run {id}, since {CANNOT_START}: {obstacle}")
-    (device_folder / "trials").mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=device_folder / "trials", ignore_cleanup_errors=True) as name:
+    (device_folder / _TRIALS).mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=device_folder / _TRIALS, ignore_cleanup_errors=True) as name:
         folder = Path(name)
         (folder / "results").mkdir()
         shutil.copy(stored / SUBMISSION, folder)

@@ -133,6 +133,17 @@ def test_a_trial_follows_a_rule_that_was_written_while_the_site_was_off(tmp_path
         try_run(record, "1")
 
 
+def test_a_moved_site_gets_no_trial_with_the_rules_of_its_former_place(tmp_path):
+    submission = read_submission(write(tmp_path / "study.yaml", network_run()))
+    folder = tmp_path / "former"
+    folder.mkdir()
+    SiteRecord(folder).verdict(replace(RUN, hosts={}), submission, Use(roles=["epoch"]), asks=True)
+    waiting = WaitingRuns(folder, str(write(tmp_path / "north.yaml", {"sandbox": False})))
+    waiting.update(DeviceSettings(name="north"), {submission.digest: (RUN, submission.pack())})
+    with pytest.raises(CommandError, match="has moved; start it with 'roleml join'"):
+        try_run(SiteRecord(folder.rename(tmp_path / "moved")), "1")
+
+
 def test_code_that_was_shown_with_a_sandbox_gets_no_trial_without_one(tmp_path):
     submission = read_submission(write(tmp_path / "study.yaml", network_run()))
     record = SiteRecord(tmp_path)
