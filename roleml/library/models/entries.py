@@ -96,8 +96,8 @@ class Entries:
 
     def sent(self, params: Any) -> Any:
         """Return the parameters to send: `params` without the duplicate names of tied (shared) weights."""
-        if type(params) is FROZEN_DICT is not dict:  # a client that rebuilds a model from changes gets a dict
-            params = dict(params)
+        if isinstance(params, FROZEN_DICT) and not isinstance(params, dict):
+            params = dict(params)  # a client that rebuilds a model from changes gets a dict
         if not isinstance(params, Mapping) or "tied" not in self.kinds.values():
             return params
         return {name: value for name, value in params.items() if self.kinds.get(name) != "tied"}

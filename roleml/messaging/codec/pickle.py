@@ -13,9 +13,7 @@ from roleml.shared.extras import install_command
 from roleml.shared.signatures import explaining_annotation_errors
 
 try:
-    from roleml.shared.code_pickler import (
-        CodePickler as _Pickler,  # also takes lambdas, and the classes of a script
-    )
+    from roleml.shared.code_pickler import CodePickler as _Pickler
 
     _HINT = ""
 except ImportError:
@@ -26,9 +24,10 @@ except ImportError:
 
 def _parts(value: Any, out: Encoding) -> Iterable[Any]:
     buffers: list[pickle.PickleBuffer] = []
+    file = io.BytesIO()
     try:
         with explaining_annotation_errors():
-            _Pickler(file := io.BytesIO(), protocol=5, buffer_callback=buffers.append).dump(value)
+            _Pickler(file, protocol=5, buffer_callback=buffers.append).dump(value)
         views = [buffer.raw() for buffer in buffers]
     except Exception as error:  # any class may raise anything from its __reduce__
         raise Unsupported(f"pickle cannot encode it either: {error}{_HINT}") from error
