@@ -16,8 +16,8 @@ from tests.federated.test_series_scores import DETECTION, pump
 
 pytestmark = pytest.mark.slow
 
-#: Only a later run reads the first three. No partial model is delivered, and `short_form` is shortened.
-WITHHELD = {"test_checksum", "beginning", "trained_until", "partial", "short_form"}
+#: Only a later run reads the first four. No partial model is delivered, and `short_form` is shortened.
+WITHHELD = {"test_checksum", "guesses", "beginning", "trained_until", "partial", "short_form"}
 TRAININGS = {
     "anomalies": ("mlp", DETECTION | {"threshold_without_anomalies": True}),
     "forecast": ("mlp", {"target": "flow", "window": 5, "horizon": 2, "latest": 300, "rounds": 1}),
