@@ -48,7 +48,7 @@ USED_PYTHON := $(or $(wildcard $(BIN)/python),$(PYTHON))
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit check test test-code test-system test-long test-gpu test-windows combinations mutants test-newest test-part test-brokers update release faults histories soak compose kubernetes fuzz broker browser bubblewrap prometheus node lint lint-node format examples bench papers docs notebook schema clean supported-python python-with-all-wheels
+.PHONY: help demo unit check test test-code test-system test-long test-gpu test-windows combinations mutants test-newest test-part test-brokers update release faults histories soak compose kubernetes fuzz broker browser bubblewrap prometheus node lint lint-node format examples bench bench-gpu papers docs notebook schema clean supported-python python-with-all-wheels
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -208,6 +208,9 @@ examples: $(VENV)/.dev broker ## run all examples on both brokers, and print the
 bench: $(VENV)-bench/.peers $(VENV)-nvflare/.peer broker ## measure the targets for speed beside the peers, and write docs/reference/measurements.md
 	NVFLARE_PYTHON=$(VENV)-nvflare/bin/python FLOWER_PYTHON=$(VENV)-bench/bin/python \
 	  $(VENV)-bench/bin/python -m benchmarks.all $(ARGS)
+
+bench-gpu: $(VENV)-bench/.peers ## time a round on a GPU beside a plain loop and pfl-research, or try it with ARGS="--device cpu --tiny"
+	$(VENV)-bench/bin/python -m benchmarks.simulations.gpu $(ARGS)
 
 papers: $(VENV)/.dev ## reproduce published results, and write docs/reference/accuracy.md (hours, or ARGS=synthetic)
 	$(BIN)/python -m benchmarks.methods.papers $(ARGS)

@@ -52,11 +52,13 @@ def lenet() -> nn.Module:
     )
 
 
-def dropout_cnn() -> nn.Module:
-    """Return the network for EMNIST of Reddi et al. (2021)."""
+def dropout_cnn(channels: int = 1, side: int = 28) -> nn.Module:
+    """Return the network for EMNIST of Reddi et al. (2021), for square images."""
+    features = 64 * ((side - 4) // 2) ** 2
     return nn.Sequential(
-        *(nn.Conv2d(1, 32, 3), nn.ReLU(), nn.Conv2d(32, 64, 3), nn.ReLU(), nn.MaxPool2d(2), nn.Dropout(0.25)),
-        *(nn.Flatten(), nn.Linear(9216, 128), nn.ReLU(), nn.Dropout(0.5), nn.Linear(128, CLASSES)),
+        *(nn.Conv2d(channels, 32, 3), nn.ReLU(), nn.Conv2d(32, 64, 3), nn.ReLU()),
+        *(nn.MaxPool2d(2), nn.Dropout(0.25), nn.Flatten()),
+        *(nn.Linear(features, 128), nn.ReLU(), nn.Dropout(0.5), nn.Linear(128, CLASSES)),
     )
 
 
