@@ -46,7 +46,7 @@ def make(folder: Path, target: str, *minors: int) -> str:
     return done.stderr
 
 
-@pytest.mark.first_rows(2)
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("target", ["demo", "unit"])
 @pytest.mark.parametrize(("minors", "chosen"), [((15,), "3.15"), ((11, 14, 15), "3.14")])
 def test_the_first_commands_take_either_python_and_prefer_3_14(tmp_path, target, minors, chosen) -> None:

@@ -64,6 +64,7 @@ def test_each_member_has_as_many_subscribers_as_subscriptions_mostly_in_other_pr
     assert everybody.neighbours_of(4) == ["s-0", "s-1", "s-2", "s-3"]
 
 
+@pytest.mark.long
 def test_a_small_fleet_starts_works_loses_a_process_and_leaves_nothing(breakable_node: Node) -> None:
     run = scale.run(breakable_node, scale.Plan("fleet", 6, 2, 2), 3)
     assert run.subscriptions == 6 * 8

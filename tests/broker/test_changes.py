@@ -98,6 +98,7 @@ def test_a_download_outlasts_the_clean_stop_of_its_publisher(actors, new_link):
     wait_until(lambda: learner.is_exact_at(worker))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("names", ["a", "ab"])
 def test_a_restarted_member_downloads_only_the_latest_value(actors, new_link, names):
     """With two members, one stays lost. So the publisher still has the value that they have shared."""

@@ -190,6 +190,7 @@ def green_folder(tmp_path):
     return tmp_path
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("command", ["run", "batch"])
 def test_a_late_patch_of_gevent_is_refused(broker_url, green_folder, command):
     code, text = run_program(green_folder, "roleml", command, "edge.yaml", ROLEML_BROKER=broker_url)

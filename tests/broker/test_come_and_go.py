@@ -188,6 +188,7 @@ def test_event_exchanges_of_an_actor_that_left_are_not_declared_again(
     assert exchanges_of(broker_node, broker_vhost, "E") == ["x.E.@waiting"]  # it ends with its follower
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("where", ["embedded", "RabbitMQ"])
 def test_no_state_is_kept_for_actors_that_have_left(
     actors: Actors, where: str, proxy: Proxy, broker_url: str

@@ -126,6 +126,7 @@ def test_fault_3_the_management_plugin_is_off(doctor: Doctor) -> None:
     assert "rabbitmq-plugins enable rabbitmq_management" in text_of(found, "management")
 
 
+@pytest.mark.long
 def test_fault_4_an_alarm(doctor: Doctor, managed: Node) -> None:
     managed.raise_alarm("memory")
     try:
@@ -189,7 +190,7 @@ def test_fault_8_the_size_limit_of_messages_is_below_that_of_chunks(doctor: Doct
         managed.evaluate(limit.format(before))
 
 
-@pytest.mark.first_rows(1)
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("definition", "loses"),
     [

@@ -326,6 +326,7 @@ def test_small_calls_pass_a_download_and_an_upload(line: Proxy, stores: tuple[St
     assert task.result(DEADLINE_S) == MODEL
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("event_bytes", [2 * MB, 100_000, 20_000])
 def test_a_reply_passes_a_backlog_of_events(
     line: Proxy, stores: tuple[Store, Store], event_bytes: int

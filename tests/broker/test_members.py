@@ -70,6 +70,7 @@ def starts(actors: Actors) -> bool:
     return True
 
 
+@pytest.mark.long
 def test_the_last_events_of_a_role_arrive_after_it_has_ended(actors: Actors) -> None:
     """The broker used to delete their exchange first, and then refused them repeatedly."""
     emitter, watcher = Emitter(), Watcher()

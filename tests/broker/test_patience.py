@@ -76,6 +76,7 @@ def test_a_long_task_runs_once_and_a_frozen_actor_is_noticed_within_half_a_minut
         witness.stop()
 
 
+@pytest.mark.long
 def test_the_loss_of_an_actor_is_noticed_although_its_last_will_was_read_too_early(
     broker_node: Broker, broker_vhost: str, broker_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

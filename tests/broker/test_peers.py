@@ -57,6 +57,7 @@ class Member(PeerGroup, rml.Runnable):
 '''
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["m1", "m2"])
 def test_a_process_killed_during_an_all_reduce_stops_nobody_and_rejoins(
     tmp_path: Path, broker_url: str, victim: str

@@ -216,6 +216,7 @@ def test_a_task_for_an_offline_actor_waits_for_it(
     assert runs(tmp_path / "journal") == 1
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("killed", [False, True])
 def test_a_task_cancelled_while_its_actor_was_offline_is_not_run_later(
     broker_url: str, connect: Connect, start_callee: StartCallee, tmp_path: Path, killed: bool

@@ -80,6 +80,7 @@ def test_a_job_runs_once_through_more_cuts_than_it_has_attempts(actors, link, re
     assert remote.cancelled.empty()
 
 
+@pytest.mark.long
 def test_a_download_outlasts_cuts_and_is_not_repeated_after_a_later_one(actors, link, remote):
     class Loader(rml.Role):
         @rml.Task(expand=True, concurrency=1)

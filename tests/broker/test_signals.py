@@ -122,6 +122,7 @@ def test_a_cancelled_task_is_no_backlog_even_after_its_caller_has_left(
     assert code == 0, text
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(("follows_advice", "done"), [(False, [1, 2]), (True, [2])])
 def test_a_task_whose_caller_has_left_still_runs_unless_the_advice_of_the_note_is_followed(
     app: Application, command: Command, follows_advice: bool, done: list[int]
@@ -141,6 +142,7 @@ def test_a_task_whose_caller_has_left_still_runs_unless_the_advice_of_the_note_i
     wait_until(lambda: sorted(worker.done) == done, 60)
 
 
+@pytest.mark.long
 def test_only_tasks_that_will_run_are_counted_and_counting_does_not_disturb_them(
     app: Application, command: Command
 ) -> None:

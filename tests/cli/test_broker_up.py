@@ -100,6 +100,7 @@ def test_a_broker_starts_once_stops_and_starts_again_with_its_data(broker: Broke
         assert channel.basic_get("kept", auto_ack=True)[2] == b"still here"
 
 
+@pytest.mark.long
 def test_a_broker_that_does_not_start_is_explained_and_leaves_no_process(
     broker: Broker, tmp_path: Path
 ) -> None:

@@ -122,6 +122,7 @@ def test_the_commands_that_need_no_broker(folder):
     run_in_order(WITHOUT_A_BROKER, folder)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("commands", [WITH_ACTORS, WITH_A_HUB], ids=["actors", "hub"])
 def test_the_commands_that_need_a_broker(commands, folder, managed_node):
     management = f"http://guest:guest@127.0.0.1:{managed_node.management_port}"

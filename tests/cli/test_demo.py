@@ -140,6 +140,7 @@ def test_the_output_to_a_pipe_is_plain_text_with_the_path_of_the_plot(tmp_path: 
     assert (tmp_path / plot).is_file()
 
 
+@pytest.mark.long
 @pytest.mark.cold_starts
 def test_a_run_continues_without_errors_after_its_output_was_closed(tmp_path: Path) -> None:
     with started_demo(tmp_path, "--rounds", "3") as process:

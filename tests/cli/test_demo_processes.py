@@ -51,6 +51,7 @@ def leave_task(broker_url: str) -> None:
         channel.basic_publish("", queue, b"", pika.BasicProperties(headers=headers_of(task)))
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("how", [(), ("--processes",)], ids=["one process", "a process per actor"])
 def test_the_same_seed_gives_the_same_weights_over_a_broker(
     embedded: Path, tmp_path: Path, broker_url: str, how: tuple[str, ...]

@@ -25,6 +25,7 @@ LAST_LINES = {
 }
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("kind", sorted(KINDS))
 def test_a_new_application_is_complete_and_passes_its_test(
     kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]

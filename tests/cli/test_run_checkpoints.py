@@ -139,6 +139,7 @@ def test_a_run_that_begins_again_after_a_crash_is_named_before_it_begins(
     assert named_in(second[: second.index(f"begins at {step}")]) == in_second
 
 
+@pytest.mark.first_rows(2)
 @CRASHES
 def test_a_batch_names_the_same_runs_when_it_restarts_their_actor(tmp_path, cls, in_first, in_second, step):
     write(tmp_path, learner=cls)

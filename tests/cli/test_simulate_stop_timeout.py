@@ -122,6 +122,7 @@ def test_that_time_also_passes_while_the_virtual_clock_almost_stands_still(tmp_p
     assert "kept" in program.text
 
 
+@pytest.mark.long
 @pytest.mark.posix
 @pytest.mark.cold_starts
 def test_the_elements_are_saved_four_seconds_later_if_a_stop_hangs(tmp_path):

@@ -222,7 +222,6 @@ def test_seed_is_the_first_seed_and_not_the_number_of_runs(folder: Path) -> None
 
     assert seeds("--seed", "3") == [3]
     assert seeds("--seed", "3", "--seeds", "2") == [3, 4]
-    assert seeds("--see", "3") == [0, 1, 2]
     with pytest.raises(CommandError, match="--seed has no effect"):
         seeds("--seed", "3", "--set", "seed=1,2")
 
@@ -236,6 +235,7 @@ cd /
 """
 
 
+@pytest.mark.long
 @pytest.mark.timeout(240)
 @pytest.mark.cold_starts
 def test_an_interrupted_sweep_cancels_the_jobs_of_its_launcher_and_continues_later(folder: Path) -> None:

@@ -88,6 +88,7 @@ def test_a_sweep_finds_a_lock_that_is_held_during_a_call(capsys, monkeypatch):
     assert not Path("runs/sweep-app/failed.txt").exists()
 
 
+@pytest.mark.long
 @pytest.mark.timeout(180)
 def test_a_sweep_finds_a_lost_update_and_its_command_stops_at_a_breakpoint(capsys, monkeypatch):
     monkeypatch.setattr("roleml.cli.command.find_spec", lambda _: None)

@@ -149,6 +149,7 @@ def test_a_forked_run_sees_the_same_as_a_new_interpreter_and_shares_nothing(tmp_
     assert (tmp_path / "swept/seed=1/run.log").read_text().endswith("at the exit\n")
 
 
+@pytest.mark.long
 def test_a_forked_run_calls_the_destructors_of_objects_in_cycles(tmp_path: Path) -> None:
     write_probe(tmp_path, "keep_destructor")
     assert [run["is_forked"] for run in sweep(tmp_path)] == [CAN_FORK] * 2
@@ -183,7 +184,7 @@ def test_a_replay_has_the_times_ids_and_secrets_of_a_forked_run(
     assert forked == facts_in(output) | {"is_forked": CAN_FORK}
 
 
-@pytest.mark.first_rows(1)
+@pytest.mark.long
 @pytest.mark.parametrize(
     "at_start",
     [
@@ -200,6 +201,7 @@ def test_runs_start_anew_if_the_server_must_not_fork_or_fails(tmp_path: Path, at
     assert [run["is_forked"] for run in runs] == [False, False]
 
 
+@pytest.mark.long
 def test_a_launcher_gets_a_new_interpreter(tmp_path: Path) -> None:
     write_probe(tmp_path, "tick")
     assert [run["is_forked"] for run in sweep(tmp_path, "--launcher", "env")] == [False, False]
@@ -242,6 +244,7 @@ def test_the_runs_and_the_servers_end_with_their_sweep(tmp_path: Path, clock: st
     assert states == ["interrupted"] * 2
 
 
+@pytest.mark.long
 def test_a_sweep_outlives_its_server(tmp_path: Path) -> None:
     write_probe(tmp_path, "block")
     with Program(tmp_path, "roleml", "sweep", "app.yaml", "--seeds", "2", "--jobs", "1") as program:

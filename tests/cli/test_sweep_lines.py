@@ -69,6 +69,7 @@ def files_of_sweep() -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in Path("runs/sweep-toy").rglob("*") if path.is_file()}
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("remedy", [["--again"], ["-o", "other"]])
 def test_a_sweep_refuses_runs_of_code_that_was_edited(capsys: pytest.CaptureFixture[str], remedy) -> None:
     assert main(SWEEP) == 0

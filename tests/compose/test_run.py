@@ -104,6 +104,7 @@ def running(stack: Stack) -> Iterator[dict[str, Program]]:
         yield started
 
 
+@pytest.mark.long
 def test_a_run_continues_after_a_restart_of_the_server_and_with_a_replaced_client(
     node: Node, tmp_path: Path
 ) -> None:

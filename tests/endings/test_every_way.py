@@ -72,6 +72,7 @@ def test_a_failed_event_handler_fails_the_run(run):
     assert "ZeroDivisionError" in ended.output
 
 
+@pytest.mark.first_rows(3)
 @in_each_way(long=())
 def test_a_model_is_written_after_the_last_task_that_nobody_awaits(run):
     ended = run("SendsTasks", "Learns", "save")
@@ -108,6 +109,7 @@ def test_without_strictness_a_failed_handler_does_not(run):
     assert "ZeroDivisionError" in ended.output
 
 
+@pytest.mark.first_rows(2)
 @in_each_way(but=[ways.hosted])
 def test_a_failed_run_method_does_not_wait_for_its_endless_task(run):
     ended = run("Fails")
@@ -115,6 +117,7 @@ def test_a_failed_run_method_does_not_wait_for_its_endless_task(run):
     assert "ZeroDivisionError" in ended.output
 
 
+@pytest.mark.first_rows(2)
 @in_each_way()
 def test_a_full_disk_fails_even_a_run_that_is_not_strict(run, way):
     ended = run(
@@ -124,12 +127,14 @@ def test_a_full_disk_fails_even_a_run_that_is_not_strict(run, way):
     assert "/sink.model is not saved" in ended.output
 
 
+@pytest.mark.first_rows(1)
 @in_each_way(but=[ways.commands, ways.hub_with_commands, ways.run])
 def test_a_run_method_may_stop_its_actor_while_its_tasks_run_elsewhere(run):
     ended = run("StopsItsActor")
     assert (ended.code, ended.marks("returned"), ended.marks("done")) == (0, 1, COUNT), ended.output
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("flags", [(), ("--processes",)], ids=str)
 def test_a_run_method_that_stops_its_actor_beside_commands_is_awaited(tmp_path, double_url, flags):
     stage = Stage(Application("StopsItsActor"), tmp_path, None, flags)
@@ -144,6 +149,7 @@ def test_a_run_method_may_stop_the_only_actor(run):
     assert (ended.code, ended.marks("returned")) == (0, 1), ended.output
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("way", [ways.commands, ways.hosted])
 def test_a_stop_method_that_outlasts_its_run_method_is_finished_and_judged(run):
     ended = run("FailsLateInStop")
@@ -151,6 +157,7 @@ def test_a_stop_method_that_outlasts_its_run_method_is_finished_and_judged(run):
     assert "ZeroDivisionError" in ended.output
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(("way", "flags"), [(ways.processes, []), (ways.batch, ["--restart", "on-failure"])])
 def test_a_process_that_dies_in_its_last_handler_fails_the_run(run, flags):
     ended = run("Emits", "DiesOnEvents", flags=flags)
@@ -158,6 +165,7 @@ def test_a_process_that_dies_in_its_last_handler_fails_the_run(run, flags):
     assert "board1 ended with exit code 1 before it could confirm" in ended.output
 
 
+@pytest.mark.first_rows(1)
 @in_each_way(but=[ways.commands, ways.hub_with_commands, ways.run])
 def test_a_run_method_that_stops_its_actor_before_its_jobs_fails_the_run(run):
     ended = run("DropsJobs")

@@ -138,12 +138,14 @@ def test_a_method_equals_its_plain_loop_also_after_a_resume(name: str, drawn: li
     assert drawn == cohorts
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("name", ["FedLC", "pFedMe", "Per-FedAvg", "APFL", "FedProto", "q-FedAvg"])
 def test_a_method_that_reads_batches_follows_local_steps(name: str, drawn: list[list[int]]) -> None:
     options, loop = METHODS[name]
     assert_equals_loop(train(local_steps=3, **options), loop, drawn, steps=3)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("name", ["Per-FedAvg", "power-of-choice"])
 def test_a_pass_that_only_measures_keeps_the_shuffling_of_a_resumed_run(name: str) -> None:
     options = {**METHODS[name][0], "shuffle": True}

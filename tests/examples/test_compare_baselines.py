@@ -97,6 +97,7 @@ def test_the_table_has_the_test_scores_of_the_trial_that_wins_on_validation_data
         assert plot.width > plot.height
 
 
+@pytest.mark.long
 def test_an_idle_option_changes_only_the_number_of_trials() -> None:
     Path("mine.py").write_text(OWN_METHODS, encoding="utf-8")
     tuning = ["--lr", "0.005", "50", "--rates", "3", "--seeds", "1"]
@@ -173,6 +174,7 @@ def test_a_comparison_continues_and_repeats_only_a_changed_method(done: Any, cap
         assert reason in capsys.readouterr().err
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("decay", "rates"),
     [("0.5", [0.2, 0.1, 0.05]), ("cosine", [0.2, 0.15, 0.05]), ("{2: 0.1}", [0.2, 0.2, 0.02])],
@@ -302,6 +304,7 @@ class Net(nn.Module):
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("statement", ["import helper", "from helper import PASSES"])
 def test_a_change_in_an_imported_file_repeats_only_its_method(statement: str, done: Any) -> None:
     Path("mine.py").write_text(f"{statement}\n{OWN_METHODS}", encoding="utf-8")

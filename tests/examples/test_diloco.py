@@ -107,6 +107,7 @@ def test_a_worker_that_joins_late_does_not_repeat_its_first_batches() -> None:
     worker.all_reduce.assert_called_once_with([6, 0], worker.next_state)
 
 
+@pytest.mark.long
 def test_workers_may_crash_and_return_while_the_others_train(tmp_path: Path) -> None:
     devices = {"worker[1-4]": {"mean_running_s": 3, "mean_crashed_s": 0.5}}
     run(experiment("config.yaml", rounds=25, local_steps=5).changed(devices=devices), record=tmp_path)

@@ -131,6 +131,7 @@ def test_fedavg_with_one_local_step_is_centralised_sgd() -> None:
     assert any(not torch.allclose(outcome.result[name], moved[name], atol=1e-2) for name in moved)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("config", ["gossip/config.yaml", "adpsgd/config.yaml"])
 def test_the_models_of_peers_approach_each_other(config: str) -> None:
     short, long = (carry_out(config, f"start --num_rounds {n}").result for n in (1, 6))

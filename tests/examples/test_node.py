@@ -250,6 +250,7 @@ def test_a_second_process_with_the_same_name_is_refused(boss):
     assert boss.call(WORKER, "echo")["caller"] == "py/boss"
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("ends_offline", [False, True])
 def test_after_a_reconnection_a_redelivered_task_does_not_run_again(
     broker_node, broker_url, broker_vhost, stack, ends_offline
@@ -434,6 +435,7 @@ def test_federated_averaging_gives_the_weights_of_a_plain_loop(broker_url, stack
     assert federation.node1.end() == 0
 
 
+@pytest.mark.long
 def test_the_weights_stay_the_same_if_a_trainer_is_killed_and_restarted(
     broker_node, broker_url, stack, shares
 ):

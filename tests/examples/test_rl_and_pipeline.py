@@ -121,6 +121,7 @@ def curves_at_goal(folder, output):
     return curves
 
 
+@pytest.mark.long
 def test_the_learner_reaches_its_goal_with_a_slow_worker_and_a_killed_one(tmp_path):
     curves = curves_at_goal(tmp_path, simulate(tmp_path, RL))
     assert result_of(tmp_path)["mean_return"] == pytest.approx(curves["mean_return"][-1][1])
@@ -286,7 +287,7 @@ def final_text(output):
     return ast.literal_eval(re.search(r"['\"]The history.*", output)[0])
 
 
-@pytest.mark.first_rows(1)
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("attention", ["sdpa", "eager"])
 def test_the_pipeline_gives_the_whole_models_text_although_a_replica_and_the_head_are_killed(

@@ -256,6 +256,7 @@ def test_the_error_of_a_run_also_counts_beside_commands(app: Application) -> Non
         run(app.write("Failing", commands=WORK))
 
 
+@pytest.mark.first_rows(1)
 def test_the_last_command_cuts_off_no_work(app: Application, where: list[str]) -> None:
     app.write("Endless", commands=["forget"])
     assert simulate(*where) == (0, "complete")

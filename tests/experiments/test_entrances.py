@@ -132,6 +132,7 @@ def spy(monkeypatch, module, name):
     return found
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("entrance", ENTRANCES)
 def test_one_call_validates_once(entrance, monkeypatch):
     steps = [(prepare, "compile_run"), (files, "check_config"), (trial, "try_model")]

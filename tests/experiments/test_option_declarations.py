@@ -51,6 +51,7 @@ sys.exit(main(["train", "--help"]))
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.extra
 def test_a_new_option_needs_only_its_declaration_and_generated_files(tmp_path: Path) -> None:

@@ -74,6 +74,7 @@ def simulate(plain, monkeypatch):
     return partial(federated.train, Model, files, model_args=model_args, metric="loss", quiet=True)
 
 
+@pytest.mark.long
 def test_compression_both_ways_leaves_a_tenth_of_the_bytes_which_a_simulation_predicts(plain, simulate):
     run = plain.train(MODEL_BYTES, SPREAD, rounds=30, **SMALL, **UNTESTED)
     simulated = simulate(rounds=30, **SMALL, **UNTESTED)

@@ -119,7 +119,7 @@ def test_a_restart_of_a_client_at_any_time_keeps_the_weights_right(
     assert runs(one, 2) == (2 if ends_by is signal.SIGKILL else 1)  # the kill interrupted the handler
 
 
-@pytest.mark.first_rows(1)
+@pytest.mark.long
 @pytest.mark.timeout(900)
 @ENDS
 def test_the_weights_are_right_if_a_client_is_restarted_in_each_of_a_hundred_rounds(

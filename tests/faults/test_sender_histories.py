@@ -125,7 +125,7 @@ def simulate(folder, seeds, *, stored_tasks=False, changes=False):
     return outcomes
 
 
-@pytest.mark.first_rows(2)
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     "first",
     [0, TOGETHER, *(pytest.param(n, marks=pytest.mark.long) for n in range(2 * TOGETHER, 500, TOGETHER))],
@@ -139,6 +139,7 @@ def test_histories_on_the_virtual_clock(tmp_path, first, changes):
     assert sum(each["flushes"] for each in outcomes) > 0, "no flush has succeeded"
 
 
+@pytest.mark.first_rows(1)
 @with_and_without_changes
 def test_the_same_seed_gives_the_same_history(tmp_path, changes):
     def calls(name):

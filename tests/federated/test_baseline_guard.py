@@ -18,6 +18,7 @@ WORSE = Caveat(CaveatKind.WORSE_THAN_BASELINE)
 X = torch.randn(200, 2, generator=torch.Generator().manual_seed(0))
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("y", [(X[:, 0] > 0).long(), X[:, 0]], ids=["classes", "numbers"])
 def test_the_caveat_is_stored_and_logged_until_the_model_has_learnt(y: Any, caplog: Any) -> None:
     reverse = nn.Linear(2, 1, bias=False)

@@ -92,7 +92,7 @@ def assert_last_round_is_not_the_best(run):
     assert np.argmin(losses) < len(losses) - 1
 
 
-@pytest.mark.first_rows(6)
+@pytest.mark.first_rows(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "algorithm",
@@ -121,6 +121,7 @@ def test_the_weights_are_those_of_a_run_that_stops_at_the_named_round(algorithm)
     assert {CaveatKind.LAYERS_OF_TWO_ROUNDS, CaveatKind.BEST_LAYERS_MISSING}.isdisjoint(kinds_of(run))
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [{"patience": 2}, {"validate_every": 2, "per_round": 3}], ids=str)
 def test_a_resumed_fedbn_returns_the_layers_of_one_round(options):
@@ -134,6 +135,7 @@ def test_a_resumed_fedbn_returns_the_layers_of_one_round(options):
     assert run.result["clients.test_loss"] == whole.result["clients.test_loss"]
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", [FEDPER, Declared], ids=str)
 def test_a_killed_run_returns_the_models_of_the_named_rounds(algorithm):

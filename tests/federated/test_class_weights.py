@@ -86,6 +86,7 @@ def test_an_estimator_that_learns_in_steps_gets_the_weights():
     assert run.model.class_weight == pytest.approx(WEIGHTS)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("began_with_weights", [True, False])
 def test_a_resumed_run_keeps_its_weights(began_with_weights, monkeypatch):
     options = {"checkpoint": "saved", "resume": True}

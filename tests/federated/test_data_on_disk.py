@@ -95,6 +95,7 @@ def children():
     return set(multiprocessing.active_children())
 
 
+@pytest.mark.long
 def test_workers_leave_the_weights_of_items_that_are_not_random():
     alone, with_workers = (weights(DataLoader(Made(40, plain), num_workers=n), clients=2) for n in (0, 2))
     assert with_workers == alone
@@ -114,6 +115,7 @@ def test_a_run_that_began_without_its_loaders_workers_continues_without_them():
     assert weights(parallel, clients=2, checkpoint="saved", resume=True) == weights(serial, clients=2)
 
 
+@pytest.mark.long
 def test_random_items_differ_by_batch_pass_client_and_seed_but_not_in_tests():
     dataset = Made(20, lambda index: (torch.rand(1), index % 2))
     drawn = []
@@ -152,6 +154,7 @@ def test_only_workers_read_and_worker_init_fn_prepares_the_dataset(options):
     assert not dataset.reads
 
 
+@pytest.mark.long
 def test_workers_read_side_by_side_and_end_with_their_pass():
     before = children()
     dataset = Made(40, lambda index: (np.array([os.getpid()]), index % 2))
@@ -193,6 +196,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.long
 @pytest.mark.cold_starts
 def test_a_script_without_a_main_guard_spawns_nothing_and_no_worker_outlives_a_kill(tmp_path):
     (tmp_path / "script.py").write_text(SCRIPT)
@@ -243,6 +247,7 @@ def test_a_folder_of_images_gives_the_same_batches_with_workers(tmp_path):
     assert with_workers.warnings == alone.warnings != []
 
 
+@pytest.mark.long
 def test_loader_workers_are_refused_for_arrays_but_their_model_predicts_and_tests_arrays():
     pair = noise(0, 20, 4), torch.arange(20) % 2
     with pytest.raises(ValueError, match="'loader_workers' is for"):

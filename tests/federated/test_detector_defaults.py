@@ -85,6 +85,7 @@ def test_a_run_that_began_without_the_defaults_resumes_without_them(monkeypatch)
     assert thresholds_of(continued) == pytest.approx(thresholds_of(train(2, **EARLIER)))
 
 
+@pytest.mark.long
 def test_handwritten_roles_get_the_defaults_and_keep_them():
     for rounds in (1, 2):
         assert simulate_handwritten(rounds, "out") == pytest.approx(thresholds_with_reference(train(rounds)))

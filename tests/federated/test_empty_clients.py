@@ -50,6 +50,7 @@ def train(data, **options):
     return federated.train(nn.Linear(3, 3), data, **{"algorithm": "ditto", "rounds": 1, **options})
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("empty", [0, 2, 3])
 def test_the_names_follow_the_list_and_the_weights_stay(empty):
     run = train(arrays(empty))
@@ -163,6 +164,7 @@ def test_the_groups_of_a_hierarchy_have_the_names_of_the_list():
         grouped("client3")
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("is_released", [False, True])
 def test_a_resumed_run_keeps_its_names(is_released):
     options = {"checkpoint": "saved", "resume": True}

@@ -73,6 +73,7 @@ def test_the_recipe_for_torch_predicts_as_the_run(options: dict) -> None:
     assert served("serve_torch.py") == pytest.approx(run.predict("patients.csv"), rel=1e-4)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("estimator", "options"),
     [
@@ -101,6 +102,7 @@ def write_homes(file: str, columns: dict[str, list], **how: str) -> None:
 AREAS = [f"{area}.5" for area in range(60, 73)]
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("columns", "options"),
     [

@@ -28,6 +28,7 @@ assert here == same != other, (here, same, other)
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.extra
 def test_a_fork_trains_like_its_parent(tmp_path):

@@ -122,6 +122,7 @@ def test_workers_give_the_weights_of_separate_actors(names: list[str], tmp_path:
     torch.testing.assert_close(train_with_workers(names, tmp_path), expected, rtol=0, atol=0)
 
 
+@pytest.mark.first_rows(16)
 @pytest.mark.filterwarnings("ignore:There is a performance drop")  # `vmap` loops over the clients of a bag
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_all_ways_in_one_process_give_the_same_weights_or_say_why_not(

@@ -69,6 +69,7 @@ def soft_cross_entropy(outputs: Any, y: Any) -> Any:
     return -(outputs.log_softmax(dim=1) * y).sum(dim=1).mean()
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize(
     ("labels", "last", "loss", "options"),
     [

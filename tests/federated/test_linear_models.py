@@ -56,6 +56,7 @@ def test_a_site_without_ill_patients_does_not_ruin_the_model(options: Any, toler
     assert abs(run.predict_proba(X) - right).mean() < tolerance
 
 
+@pytest.mark.long
 def test_skewed_digits_reach_the_accuracy_of_the_fit_on_all_rows() -> None:
     run = federated.train(LogisticRegression(), "digits", alpha=0.1, rounds=50, quiet=True)
     right = LogisticRegression(max_iter=1000).fit(*run.data.arrays("train")).score(*run.data.arrays("test"))

@@ -165,6 +165,7 @@ def test_a_module_that_does_not_treat_each_record_alone_is_refused(name: str) ->
         check_independence(*model_of(**parts))
 
 
+@pytest.mark.first_rows(6)
 @pytest.mark.parametrize("name", SOUND)
 def test_a_sound_module_passes_and_keeps_its_weights_and_the_random_numbers(name: str) -> None:
     def state() -> list[Any]:

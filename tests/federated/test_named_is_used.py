@@ -204,6 +204,7 @@ def complaints_of(run: Callable[[], Any], caplog: Any) -> str:
     return "\n".join(each.getMessage() for each in caplog.records if each.levelname == "WARNING")
 
 
+@pytest.mark.first_rows(6)
 @pytest.mark.parametrize("option", options_with_names())
 def test_a_name_changes_the_run_and_one_without_a_match_is_reported(option: str, caplog: Any) -> None:
     check = globals()[f"check_{option}"]

@@ -34,6 +34,7 @@ def far_warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [text for text in caplog.messages if FAR in text]
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("model", ["mlp", "trees"])
 @pytest.mark.parametrize("factor", [1 / 18, 18])
 def test_a_column_in_another_unit_gets_a_warning(model: str, factor: float, caplog) -> None:

@@ -81,6 +81,7 @@ def test_the_stored_models_have_the_reported_test_score(algorithm, options):
     assert run.result["clients.test_loss"] == loss_of_own_models(run, "test")
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("algorithm", [keeping("head"), "ditto", Declared])
 def test_without_a_test_they_are_those_of_the_chosen_round_also_after_a_resume(algorithm):
     options = {"test": 0, "metric": "loss", "metric_mode": "max", "checkpoint": "saved", "resume": True}
@@ -142,6 +143,7 @@ def test_a_run_with_noise_says_that_it_stores_no_personal_models(algorithm):
         run.for_client("east")
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("algorithm", [keeping("head"), "ditto"])
 def test_start_from_says_that_the_personal_models_begin_anew(algorithm, caplog, capsys):
     first = train(algorithm, rounds=1)

@@ -122,6 +122,7 @@ def test_a_schema_cannot_swap_the_classes_of_start_from():
         train(start_from=train().folder, schema=read("rows.csv").schema.to_dict())
 
 
+@pytest.mark.first_rows(2)
 @MODELS
 @pytest.mark.parametrize("positive", ["ill", "well"])
 def test_a_resumed_run_keeps_its_order(model, positive, monkeypatch):

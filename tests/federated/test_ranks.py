@@ -115,6 +115,7 @@ def test_two_ranks_of_torchrun_give_the_weights_of_one_process() -> None:
     assert not living_ranks()
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_two_ranks_of_lightning_give_the_weights_of_one_process() -> None:
     Path("train.py").write_text(BEGINNING + LIGHTNING)

@@ -89,7 +89,7 @@ RUNS = {
 
 
 @pytest.mark.parametrize("name", RUNS)
-@pytest.mark.first_rows(4)
+@pytest.mark.first_rows(2)
 def test_a_killed_run_ends_with_the_weights_of_an_undisturbed_one(name, caplog):
     with copying_checkpoints("saved", after_round=2):
         whole = train(**RUNS[name])
@@ -187,6 +187,7 @@ class TestCheckpointsOfEarlierReleases:
         earlier.undo()
         assert_same(train(BETWEEN_ROUNDS, **options), whole)
 
+    @pytest.mark.first_rows(1)
     @pytest.mark.parametrize("options", [WITH_BEST, {}], ids=["best round", "saved model"])
     def test_a_finished_run_is_repeated_and_extended(self, earlier, options):
         first = train(rounds=2, **options)

@@ -94,6 +94,7 @@ def test_a_resume_names_the_option_with_other_arrays(changed: str) -> None:
         train(2, **arrays | {changed: (inputs + 1, labels)})
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("model", ["mlp", "trees"])
 def test_a_run_with_a_guessed_encoding_resumes_once_it_is_named(model, monkeypatch):
     for file in Path("clinics").iterdir():
@@ -134,6 +135,7 @@ def test_a_trimmed_mean_that_trims_does_not_resume_as_the_plain_mean():
         train(2, **trimmed(0))
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(("model", "is_read"), [("mlp", False), ("mlp", True), ("trees", False)])
 def test_a_test_file_among_the_clients_stops_only_a_new_training(model, is_read, monkeypatch):
     Path("clinics/test.csv").write_text(Path("clinics/north.csv").read_text().replace("\n1,", "\n9,"))

@@ -246,6 +246,7 @@ def test_a_short_run_can_be_continued_as_an_endless_one(lr: Any, tmp_path: Path)
     assert {each[:2] for each in epochs_seen(**options)} == {(2, 0.1)}
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("name", "settings"), [("exponential", {"factor": 0.5}), ("linear", {"rounds": 9}), ("cosine", {})]
 )

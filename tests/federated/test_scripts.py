@@ -145,6 +145,7 @@ def test_scripts_of_torch_and_lightning_give_the_weights_of_the_usual_trainers()
     assert own.model.weight.allclose(usual.model.weight, atol=1e-6)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "text"),

@@ -156,6 +156,7 @@ def test_a_stored_model_keeps_clients_apart_and_ignores_the_same_dates(tables: d
     assert "tested on  572 samples" in str(federated.evaluate(run, "both.csv", by="site", quiet=True))
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("options", [FORECAST, DETECTION, {**DETECTION, "window": None}])
 def test_evaluate_keeps_the_clients_of_the_training_apart(options: dict[str, Any], tables: dict) -> None:
     options = {name: value for name, value in options.items() if value is not None}
@@ -170,6 +171,7 @@ def test_evaluate_keeps_the_clients_of_the_training_apart(options: dict[str, Any
     assert loss_on(both, clients=2) == pytest.approx(np.mean(alone), rel=1e-4)
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("labels", [{"target": "fault"}, {"target": False}])
 @pytest.mark.parametrize("arrays", [("group",), ("by",), ("by", "group")])
 def test_a_model_predicts_although_an_array_has_told_its_series_apart(arrays, labels, tables) -> None:
@@ -300,6 +302,7 @@ def test_other_architectures_forecast_and_detect(options: dict[str, Any], tables
     assert run.for_client("north").predict(tables["north"])[-1]["threshold"] > 0
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("options", [FORECAST, DETECTION, {"target": False, **SHORT}])
 def test_a_resumed_run_ends_like_an_uninterrupted_one(options: dict[str, Any]) -> None:
     whole = federated.train("mlp", "meters", **{**options, "rounds": 3})

@@ -94,6 +94,7 @@ def similar_clients(model: Any, rows: int, inputs: int) -> list[tuple[Any, Any]]
     return list(zip(np.split(x, 4), np.split(y, 4), strict=True))
 
 
+@pytest.mark.first_rows(4)
 @pytest.mark.parametrize("options", [{"rounds": 2}, {"rounds": 3}, {"rounds": 4, "deadline_s": 600}], ids=str)
 @pytest.mark.parametrize(
     ("model", "rows", "inputs"),
@@ -146,6 +147,7 @@ def test_inexact_means_keep_the_usual_rounds_and_get_a_caveat(options: Any) -> N
     assert "fit-approximate" in kinds(run)
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("model", "options", "expected"),
     [

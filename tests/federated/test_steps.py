@@ -102,6 +102,7 @@ def plain_loop(
     return server
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize(
     "options",
     [

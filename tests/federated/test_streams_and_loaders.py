@@ -79,6 +79,7 @@ def fit_with_own_loader(model, batches, optimizer):
         optimizer.step()
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("wrap", "options"),
     [(list, {}), (iter, {}), (list, {"prefetch": 2}), (list, {"fit": fit_with_own_loader})],
@@ -290,7 +291,7 @@ class Cached(Made):
         return super().__getitem__(index)
 
 
-@pytest.mark.first_rows(1)
+@pytest.mark.long
 @pytest.mark.parametrize(("most_workers", "reads"), [(2, 1), (1, 3)])
 def test_persistent_workers_keep_their_cache_while_the_clients_are_few(most_workers, reads, monkeypatch):
     monkeypatch.setattr(batches_module, "_MOST_PERSISTENT_WORKERS", most_workers)
@@ -325,6 +326,7 @@ class OwnGenerators:
         return np.array([*drawn, torch.rand((), generator=self.of_torch).item()]), index % 2
 
 
+@pytest.mark.long
 def test_the_generators_of_a_dataset_give_new_numbers_in_each_pass():
     def two_passes(workers):
         batches = read(Made(12, OwnGenerators()), loader_workers=workers, batch_size=2).batches()

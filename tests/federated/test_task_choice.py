@@ -40,6 +40,7 @@ class TwoInputs(nn.Module):
         return self.layer(first + second)
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("model", "data", "options", "told"),
     [

@@ -54,6 +54,7 @@ def _restored_environment() -> Iterator[None]:
         yield
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("rows", "convert"),
     [(ROWS, DataLoader), (PAIRS, DataLoader), (ROWS, datasets.Dataset.from_list)],

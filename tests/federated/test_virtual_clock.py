@@ -46,6 +46,7 @@ def test_a_round_takes_as_long_as_its_slowest_client_and_has_the_usual_weights(c
     assert weights(trained) == weights(train(rounds=3, devices=None, clock=None))
 
 
+@pytest.mark.long
 @pytest.mark.extra
 @pytest.mark.cold_starts
 def test_a_process_that_imports_torch_on_the_virtual_clock_has_the_usual_weights():

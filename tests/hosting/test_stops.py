@@ -247,6 +247,7 @@ def test_workers_that_hang_share_one_deadline(tmp_path):
     assert log.read_text().count("is killed: it does not stop") == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("place", "way"),
     [
@@ -372,6 +373,7 @@ def test_orphaned_workers_remove_the_temporary_folder(tmp_path):
     assert not folder.exists()
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(("entry", "has_limit"), [("main", False), ("run_as_program", True)])
 def test_a_program_that_calls_main_gets_no_limit_that_would_end_it_later(tmp_path, entry, has_limit):
     code = (

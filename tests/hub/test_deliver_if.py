@@ -207,6 +207,7 @@ def test_a_ruinous_model_is_held_back_with_both_scores_and_its_own_exit_code(nig
     assert {"paired.mae", "tally.sums"} <= {field.name for field in answers[0]["receipt"].fields}
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("old", "changes"),
     [
@@ -236,6 +237,7 @@ def test_each_model_is_tested_on_the_same_rows_with_its_own_preprocessing(plain_
     assert ("worse than the model in use" in second.view.held_back) == is_worse
 
 
+@pytest.mark.long
 def test_a_run_continues_from_the_model_in_use_without_a_sample_or_a_study(nights, place):
     options = {**STATE, "target": "heat", "columns": ["shake"], "window": 8, "horizon": 2}
     options["start_from"] = {"delivered": "wear"}
@@ -280,6 +282,7 @@ def test_both_models_are_read_with_tonights_latest_and_bad_lines(plain_nights, o
     assert (CaveatKind.COMPARED_ON_TRAINED_ROWS in kinds_of(second)) == ("latest" in old)
 
 
+@pytest.mark.long
 def test_a_class_that_has_left_the_latest_rows_holds_a_model_back_and_its_report_says_so(
     nights, place, tmp_path
 ):
@@ -335,6 +338,7 @@ def test_only_a_simulation_with_latest_warns_of_forgetting(tmp_path, latest):
     assert (caveat.names, "forgets" in str(caveat)) == (("worn",), bool(latest))
 
 
+@pytest.mark.long
 def test_a_night_inherits_the_options_for_logs_and_cannot_compare_another_step(plain_nights):
     options = {**LIFE, "window": 3, "data": "patients", "start_from": {"delivered": "wear"}}
     live = {"resample": 1, "latest": 200, "bad_lines": "skip"}
@@ -384,6 +388,7 @@ def test_an_open_run_adds_up_the_comparisons_of_its_groups(tmp_path, monkeypatch
     assert CaveatKind.COMPARED_ON_TRAINED_ROWS in {caveat.kind for caveat in second.caveats}
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("fixture", ["plain_nights", "nights"])
 def test_by_default_a_model_that_is_clearly_worse_is_held_back(fixture, request):
     nights = request.getfixturevalue(fixture)
@@ -410,7 +415,7 @@ def test_always_delivers_a_bad_model_without_a_comparison(plain_nights):
     assert "comparison" not in night.run.returned
 
 
-@pytest.mark.first_rows(2)
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
@@ -507,6 +512,7 @@ def test_the_warning_that_a_model_will_be_held_back_follows_set(plain_nights):
         assert ("will be held back" in "".join(said)) == needs_comparison == is_held_back, settings
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("settings", "options", "fleet"),
     [
@@ -624,6 +630,7 @@ def test_min_count_hides_the_few_windows_that_the_model_in_use_cannot_predict(ni
     assert second.run.returned["comparison"]["samples"] == 2 * (58 - 5)
 
 
+@pytest.mark.long
 def test_a_site_that_cannot_test_the_model_in_use_is_in_neither_score(plain_nights):
     plain_nights.run(LIFE)
     plain_nights.tables["south"].drop(columns="shake").to_csv(plain_nights.folder / "south.csv", index=False)
@@ -792,6 +799,7 @@ def test_a_private_run_may_be_manual_and_a_limit_adds_its_score(submission_of):
     assert "f1" in study.config["roles"]["server"]["coordinator"]["options"]["scores"]
 
 
+@pytest.mark.first_rows(4)
 @pytest.mark.parametrize(
     ("before", "now", "may_know"),
     [

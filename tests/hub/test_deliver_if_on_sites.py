@@ -57,6 +57,7 @@ def run_in_use(world, site):
     return int(file.read_text().split("-")[1]) if file.exists() else None
 
 
+@pytest.mark.long
 def test_a_bad_model_never_goes_live_and_a_run_without_sites_or_hub_gives_up(world, capsys, monkeypatch):
     assert submit(world, {"per_round": 2}, "--watch", open=True) == 0
     assert submit(world, {"per_round": 2, **RUINOUS}, "--watch", open=True) == 4

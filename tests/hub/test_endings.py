@@ -122,6 +122,7 @@ def test_an_unwritten_element_fails_even_a_run_that_is_not_strict(site):
     assert "No space left on device" in cause
 
 
+@pytest.mark.first_rows(2)
 @with_and_without_commands
 @pytest.mark.parametrize("roles", [("Keeper", "Quitter"), ("Quitter", "Keeper")], ids=["site", "hub"])
 def test_a_run_that_stops_its_actor_has_its_tasks_finished_and_its_element_written(site, roles, commands):
@@ -153,6 +154,7 @@ def test_the_failed_handler_of_a_site_outlasts_an_outage(site, commands, step, c
     assert cause.startswith("north: board1/role.on_made failed on server/role.made: ZeroDivisionError")
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(("step", "count"), [("looks_of", 5), ("closings_of", 1)])
 def test_a_site_writes_its_elements_after_an_outage(site, step, count, monkeypatch):
     monkeypatch.setattr("roleml.core.actor.elements.Elements.finalize", lambda *_, **__: None)
@@ -171,6 +173,7 @@ def test_an_elastic_run_waits_for_no_absent_site(site, monkeypatch):
     assert not site.end(site.submission("Source", "Keeper", commands=False, elastic=True)).error
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     "section",
     [network_run(), network_run(architecture="gossip", updates=[]), trees(), statistics()],

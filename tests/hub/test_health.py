@@ -182,6 +182,7 @@ def test_the_manual_states_the_effects_of_each_code(code):
     assert (fails_strict == "yes", needs_attention == "yes", alert or None) == CASES[code][2:5]
 
 
+@pytest.mark.first_rows(6)
 @pytest.mark.parametrize("code", CASES)
 def test_the_commands_the_metric_and_the_alert_agree(tmp_path, verdicts, code):
     case = CASES[code]

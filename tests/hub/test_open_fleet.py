@@ -38,6 +38,7 @@ def updates_of(world, site):
     )
 
 
+@pytest.mark.long
 def test_a_late_site_trains_and_one_approval_outlasts_a_killed_hub(world):
     world.start_all("hub", "first", "leaving")
     study = {"federated": OPTIONS, "fleet": {"open": True}}

@@ -105,6 +105,7 @@ class Learner(rml.Role):
 """
 
 
+@pytest.mark.long
 def test_a_site_gets_changes_and_the_whole_value_after_a_crash(broker_node, tmp_path):
     gate = tmp_path / "gate"
     (tmp_path / "changing.py").write_text(CHANGING)

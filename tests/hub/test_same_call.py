@@ -130,6 +130,7 @@ def test_pfedme_takes_its_own_steps_on_sites_as_in_a_simulation(world: World, mi
         assert not np.allclose(personal, simulated.predict_proba(path), atol=1e-3)
 
 
+@pytest.mark.long
 def test_sites_validate_only_in_the_rounds_of_validate_every(world: World, mine: Any) -> None:
     options: dict[str, Any] = {
         "target": "ill",
@@ -195,7 +196,7 @@ def test_a_task_gives_the_same_weights_on_sites(world: World, mine: Any, name: s
     assert [row["round"] for row in real.metrics] == [1, 2]
 
 
-@pytest.mark.first_rows(1)
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore:This DataLoader will create", "ignore:.*use of fork")
 @pytest.mark.parametrize(
     ("reader", "steps"), [("Endless", {"local_steps": 3}), ("read_with_workers", {}), ("Finite", {})]
@@ -306,6 +307,7 @@ def test_a_model_is_trained_continued_and_tested_without_any_sample(
     assert own["loss"] == pytest.approx(errors[0], rel=1e-5)
 
 
+@pytest.mark.long
 def test_own_loops_and_compressed_updates_work_on_sites(world: World, mine: Any) -> None:
     paths = give_task(world, "segmentation_with_one_channel_and_dice")
     options = {**OPTIONS, "reader": mine.read, "fit": mine.fit, "evaluate": mine.evaluate, "validation": 0.2}

@@ -101,6 +101,7 @@ def has_caveat(seen: Seen) -> bool:
     return CaveatKind.MAY_TEST_ON_TRAINED_ROWS in [each.kind for each in RunNotes.read(seen.folder).caveats]
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("rules", [{}, SAFE_RULES], ids=["without rules", "invited"])
 def test_no_row_that_has_trained_tests_while_the_files_grow(rules: Any, sites: Sites, used_rows: Any) -> None:
     trained: dict[str, set[int]] = {name: set() for name in NAMES}

@@ -57,6 +57,7 @@ def test_a_manifest_has_one_process_with_a_volume_and_the_user_of_the_image(mani
     assert 'ENTRYPOINT ["roleml"]' in dockerfile
 
 
+@pytest.mark.long
 @pytest.mark.broker
 def test_the_probes_tell_a_frozen_process_from_an_unreachable_broker(breakable_node, tmp_path):
     node = breakable_node  # which is on this machine, as the proxy needs

@@ -59,6 +59,7 @@ def row_sizes(*folders: Path) -> list[int]:
     return sorted(row["runs"] for row in runs.compare(folders).rows())
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("is_handwritten", [False, True])
 def test_a_new_argument_gets_a_row_only_where_somebody_has_set_it(is_handwritten: bool) -> None:
     old, new = as_older(train(0), "momentum"), train(1)

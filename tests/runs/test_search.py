@@ -81,6 +81,7 @@ def test_a_random_search_can_be_extended() -> None:
     assert len(random_combinations({"a": [1, 2]}, 5, 0)) == 2
 
 
+@pytest.mark.long
 @pytest.mark.extra
 @pytest.mark.slow
 def test_a_bad_run_ends_early_and_the_validation_ranks(capsys: pytest.CaptureFixture[str]) -> None:

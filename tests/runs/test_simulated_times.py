@@ -115,6 +115,7 @@ def test_real_and_simulated_times_are_compared_with_a_warning(capsys):
     assert sorted(line[at : at + 9].strip() for line in lines) == ["", "4.0 h"]
 
 
+@pytest.mark.long
 @pytest.mark.extra
 @pytest.mark.filterwarnings("default")  # a warning of MLflow about SQLAlchemy
 def test_a_tracker_gets_real_dates_and_the_simulated_time_as_a_metric(tmp_path, monkeypatch):

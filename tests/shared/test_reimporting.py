@@ -188,6 +188,7 @@ def program(monkeypatch):
     return variables
 
 
+@pytest.mark.first_rows(4)
 @pytest.mark.parametrize("reloads", ["edited.net, edited", "edited", "edited.helper, edited.net, edited"])
 @pytest.mark.parametrize(
     "statement",
@@ -316,6 +317,7 @@ def test_a_broken_edit_fails_each_run_and_leaves_the_module_as_it_was(folder):
     assert importlib.reload(module).X == 2
 
 
+@pytest.mark.first_rows(8)
 @pytest.mark.parametrize("name", ["edited", "edited.part"])
 @pytest.mark.parametrize("is_outdated", [False, True])
 @pytest.mark.parametrize(

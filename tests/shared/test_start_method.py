@@ -21,6 +21,7 @@ def output_of(folder: Path, *lines: str) -> str:
     return subprocess.check_output([sys.executable, "script.py"], cwd=folder, text=True, timeout=200).strip()
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize(
     ("before", "after", "method"),
     [
@@ -75,6 +76,7 @@ federated.train(torch.nn.Linear(2, 2), data, fit=fit, clients=1, rounds=1, quiet
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.extra
 @pytest.mark.system

@@ -44,6 +44,7 @@ class Persistent(FedAvgConductor):
                 assert self.back.wait(20)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_simulated_run_is_as_accurate_even_if_actors_crash(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

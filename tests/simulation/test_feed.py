@@ -91,6 +91,7 @@ def test_the_record_is_whole_without_messages_or_memory(workers: int) -> None:
     assert (shown[-1].position, shown[-1].finished) == ("step 20", True)
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("workers", WORKERS)
 @pytest.mark.parametrize("role", ["InRun", "InConstructor", "InTask"])
 def test_an_error_shows_its_file_and_line(

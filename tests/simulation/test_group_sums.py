@@ -102,6 +102,7 @@ def sums(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     return added
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize(
     ("aggregator", "clients", "options", "expected"),
     [

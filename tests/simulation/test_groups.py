@@ -155,7 +155,7 @@ def test_clients_without_a_state_share_one_model(large_bytes, groups, monkeypatc
     assert len(groups) == 1
 
 
-@pytest.mark.first_rows(4)
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     "model",
     [

@@ -36,6 +36,7 @@ def settings_of_the_process() -> list[object]:
     ]
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("in_run", "in_cleanup", "completed"),
     [(1, 0, "ba"), (1, 1, "ba"), (0, 1, "ba"), (1, 2, "a"), (0, 2, "a")],

@@ -170,6 +170,7 @@ def test_checkpoints_outlast_lost_workers_and_resume_with_any_number_of_them(
     assert continued(5) == run(experiment.changed(settings={"rounds": 5})).result
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_trainers_of_ones_own_outlast_lost_workers_with_their_checkpoints(
     start: Start, double_url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture

@@ -121,6 +121,7 @@ class Model(rml.Role, rml.Runnable):
                 self.requests.get()(None)
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "cores", "warns"),

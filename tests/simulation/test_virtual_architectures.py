@@ -66,7 +66,7 @@ def complete_rounds(outcome):
     return {row["step"] for row in outcome.metrics if "bytes" in row and row["participants"]}
 
 
-@pytest.mark.first_rows(2)
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(("seed", "name"), list(enumerate(ARCHITECTURES)))
 @pytest.mark.cold_starts
 def test_with_checkpoints_any_actor_may_crash_and_the_seed_repeats_the_run(train, seed, name, warm_python):
@@ -83,7 +83,7 @@ def test_with_checkpoints_any_actor_may_crash_and_the_seed_repeats_the_run(train
     assert (watched.run.folder / RECORD).read_bytes() == (first.run.folder / RECORD).read_bytes()
 
 
-@pytest.mark.first_rows(4)
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(("seed", "name"), list(enumerate(ARCHITECTURES, 10)))
 def test_without_checkpoints_the_rounds_outlast_crashes_below_the_server(train, seed, name):
     assert complete_rounds(train(name, unreliable(OUTAGES), seed=seed)) == {1, 2, 3, 4}

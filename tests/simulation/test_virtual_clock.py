@@ -169,6 +169,7 @@ def test_a_poll_does_not_hide_a_deadlock():
         metrics("polls_for_ever")
 
 
+@pytest.mark.long
 def test_a_poll_near_the_end_of_a_long_sleep_is_no_deadlock():
     assert run(experiment("polls_during_a_long_sleep")).seconds == pytest.approx(210_000, abs=1)
 

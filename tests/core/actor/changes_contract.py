@@ -123,6 +123,7 @@ class WithChanges:
 class ChangesContract:
     """The fixture `actors` creates actors on the tested broker."""
 
+    @pytest.mark.first_rows(1)
     @pytest.mark.parametrize("seed", range(3))
     def test_each_adopted_value_is_a_published_one_through_skips_and_restarts(self, actors, seed, caplog):
         random, value = np.random.default_rng(seed), {}

@@ -91,6 +91,7 @@ def test_a_simulation_of_a_ring_starts_in_any_order(form, tmp_path):
     assert (code, results_in(text)) == (0, expected_of("ring")), text
 
 
+@pytest.mark.long
 @pytest.mark.extra
 @pytest.mark.system
 def test_a_search_over_seeds_finds_a_fault_of_the_start_order(tmp_path):

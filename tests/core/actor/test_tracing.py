@@ -193,6 +193,7 @@ def test_the_span_of_a_call_has_the_figures_of_the_account(
     assert "roleml.seconds.computing" in found
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "options",

@@ -54,6 +54,7 @@ def test_only_prepare_decides_and_compiles(function):
     assert calls.count(function.partition(".")[2]) == 1
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("step", ["new", "resumed"])
 @pytest.mark.parametrize("kind", TRAININGS)
 def test_a_training_resolves_its_options_once(counts, step, kind):

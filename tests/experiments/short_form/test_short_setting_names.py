@@ -93,6 +93,7 @@ def test_a_submission_gives_a_short_name_the_same_meaning() -> None:
     assert (draft.role_settings, draft.options["window"]) == ({}, 5)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_sweep_varies_the_argument_of_the_users_algorithm() -> None:
     name = "algorithm.options.window"

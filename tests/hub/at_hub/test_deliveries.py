@@ -274,6 +274,7 @@ def simulate(study, folder, model):
     return write_run(study.trained, {"federated": options})
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("model", ["trees", "sklearn.linear_model.LogisticRegression"])
 def test_a_late_site_predicts_with_trees_or_an_estimator(study, tmp_path, capsys, model):
     number = study.finish(study.begin(read_submission(simulate(study, tmp_path, model))))
@@ -513,6 +514,7 @@ def test_the_model_in_use_is_the_submitters_own_for_those_sites_and_follows_a_ro
     assert place.alice.get_model_in_use("wear", ".*", []).checksum == checksum
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_not_worse_replaces_no_model_that_it_has_not_compared(study, place, is_deleted):
     study.join("west")

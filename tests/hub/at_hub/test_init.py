@@ -447,6 +447,7 @@ def test_an_authority_that_ends_soon_is_reported_and_the_script_extends_it(
     run(f"openssl verify -attime {int(time.time()) + 300 * 86400} -CAfile new.pem server.pem")
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("others", [0, 150])
 def test_a_study_whose_names_spell_floats_without_quotes_works_and_is_repaired(
     users: dict[str, Any], others: int

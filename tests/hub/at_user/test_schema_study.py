@@ -114,6 +114,7 @@ def option_sets() -> list[Any]:
     return [*sets[:30], *(pytest.param(each, marks=pytest.mark.long) for each in sets[30:])]
 
 
+@pytest.mark.first_rows(10)
 @pytest.mark.parametrize("options", option_sets(), ids=str)
 def test_a_study_and_a_simulation_choose_the_same_inputs(options: dict[str, Any]) -> None:
     own = [log(1), log(2)]

@@ -14,6 +14,7 @@ from roleml.hub.execution.job import JOB
 APPLICATION = "held = b'x' * 300_000_000; print(open('/proc/self/oom_score').read())"
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.posix
 @pytest.mark.parametrize(
     "module", ["execution.process", "at_site.calibration_process", "at_site.trial_process"]

@@ -49,6 +49,7 @@ def warnings_of(run):
     return [line for line in lines if (line["level"], line["actor"]) == ("WARNING", "server")]
 
 
+@pytest.mark.long
 def test_a_study_stops_at_a_column_with_a_spike_and_valid_restores_its_scale(tmp_path, monkeypatch):
     sites = OpenSites(tmp_path, monkeypatch, keys=True)
     append(tmp_path, "pi3", "65535,no\n")
@@ -107,6 +108,7 @@ def test_a_spike_fails_the_first_validation_and_needs_no_final_test(tmp_path, mo
     assert SPIKE in sites.run(network_run(updates=updates, test=0), {}).error
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("options", "text"),
     [

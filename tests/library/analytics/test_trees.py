@@ -43,6 +43,7 @@ def test_a_client_that_leaves_before_the_first_tree_has_no_effect(clinics: Any, 
     assert clinics(small(), THREE).at(2, phase).run().to_json() == clinics(small(), THREE[:2]).run().to_json()
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize(
     ("phase", "after", "rows", "options"),
     [

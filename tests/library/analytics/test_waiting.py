@@ -39,6 +39,7 @@ def restarting(study: Any, phase: str, monkeypatch: pytest.MonkeyPatch) -> Any:
     return result
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("phase", "at_least", "waits"), [*((phase, 1, True) for phase in SERVERS), ("histograms", 3, False)]
 )

@@ -76,6 +76,7 @@ def test_a_comparison_warns_only_of_quorums_that_differ_and_matter():
     assert list(filter(warns, pairs)) == pairs[:2]
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "waits"), [("server", None), ("hierarchy", None), ("ring", None), ("hierarchy", True)]
@@ -115,6 +116,7 @@ class Selecting(Star):
         self.removed = {"count": count}
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("architecture", "option", "is_ignored"),

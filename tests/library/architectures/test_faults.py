@@ -10,6 +10,7 @@ from tests.faults.test_architectures import PUSH, ROUNDS, experiment_in
 pytestmark = pytest.mark.extra  # too slow for `make unit`
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(("name", "options"), [("async", {}), ("gossip", PUSH), ("hierarchy", {})])
 def test_no_round_passes_while_all_clients_are_away(tmp_path, name, options):
     short = experiment_in(tmp_path, {"architecture": {"type": name, "options": options}}).short

@@ -274,6 +274,7 @@ def test_a_users_active_peers_resume_with_their_models():
     assert "not saved" not in str(run)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(("back_s", "rounds"), [(35, [1, 2, 3, 4, 5, 6]), (55, [1, 2, 5, 6])])
 def test_a_restarted_observer_counts_the_turns_since_its_checkpoint_once(back_s, rounds):
     """All turns end at multiples of 10 s, so the observer misses one round or three."""

@@ -45,7 +45,7 @@ def end_after_round(number, monkeypatch):
     monkeypatch.setattr(BaseCoordinator, "_tell", failing)
 
 
-@pytest.mark.first_rows(2)
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("name", RUNS)
 def test_an_interrupted_run_and_a_longer_one_end_with_the_same_weights(name, monkeypatch):
     options = RUNS[name][1]

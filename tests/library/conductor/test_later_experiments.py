@@ -207,6 +207,7 @@ def test_an_actor_that_boots_before_its_first_query_is_answered_is_completed(
     lab.await_log("deployed the roles of server")
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("is_online", [False, True])
 def test_a_late_board_does_not_bring_back_a_removed_member(lab: Lab, is_online: bool) -> None:
     deploy_fleet(lab)
@@ -273,6 +274,7 @@ def test_attach_names_an_own_role_that_stands_in_for_one_of_the_file(lab: Lab) -
     assert "unnamed" not in lab.warnings
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("worker", "text"),
     [
@@ -291,6 +293,7 @@ def test_attach_rejects_other_roles_and_changes_nothing(lab: Lab, worker: Any, t
     assert list(lab.made["board2"].roles) == ["actor"]
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("template", ["$r[1, 999999]", "^[1, 999999]"])
 def test_with_random_templates_attach_needs_the_saved_file(lab: Lab, template: str) -> None:
     file = deploy_fleet(lab, template)
@@ -394,6 +397,7 @@ def test_a_checkpoint_with_other_settings_is_refused_before_any_change(lab: Lab,
     assert lab.type("call server/server fit") == 2000
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize(
     ("keys", "text"),
     [
@@ -437,6 +441,7 @@ def test_a_checkpoint_without_settings_resumes_without_the_seed_that_its_run_has
         assert lab.type("call server/server fit") == steps
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("saves", "index", "steps"), [(True, 1, 3), (True, 2, 2), (False, 1, 1), (False, 2, 1)]
 )
@@ -548,6 +553,7 @@ class Asker(rml.Role):
         self.call_task(at("board/asker"), "work").result()
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize("flag", ["", "--fresh"])
 @pytest.mark.parametrize(
     ("before", "after"),
@@ -715,6 +721,7 @@ def test_deploy_names_the_roles_that_no_actor_gets(lab: Lab) -> None:
         lab.conductor.deploy({**spec, "fixed": True, "roles": {"board.*": {"worker": WORKER}}})
 
 
+@pytest.mark.first_rows(6)
 @pytest.mark.parametrize("way", ["template", "fixed", "deploy"])
 @pytest.mark.parametrize(
     ("keys", "text"),

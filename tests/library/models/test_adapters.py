@@ -82,6 +82,7 @@ def probabilities(base: Any, inputs: Any) -> Any:
         )
 
 
+@pytest.mark.first_rows(4)
 @pytest.mark.parametrize(
     ("kind", "given", "options"),
     [
@@ -103,6 +104,7 @@ def test_a_new_head_is_trained_and_saved(kind: str, given: bool, options: dict[s
     np.testing.assert_allclose(found, model.scores(TEXTS), atol=2e-3 if "dtype" in options else 1e-6)
 
 
+@pytest.mark.first_rows(1)
 @pytest.mark.parametrize("kind", ["ResNet", "MobileNetV2", "Levit"])
 def test_adapters_for_images_have_the_statistics_of_batch_normalisation(kind: str) -> None:
     sizes = {

@@ -151,6 +151,7 @@ class Dying(Member):
         raise AssertionError("this member is dead")
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.parametrize(
     ("victim", "channel"),
     [

@@ -48,6 +48,7 @@ def loss_of_whole_batch(outputs: Any, y: Any) -> Any:
     return nn.functional.cross_entropy(outputs - outputs.mean(dim=0), y)
 
 
+@pytest.mark.first_rows(3)
 @pytest.mark.parametrize(
     ("kind", "options", "passes"),
     [

@@ -146,6 +146,7 @@ def intervals_of_patients(trials: int, patients: int, similarity: float = 0.9) -
     return found
 
 
+@pytest.mark.long
 def test_the_intervals_hold_the_truth_if_the_samples_of_a_group_are_alike() -> None:
     found = intervals_of_patients(80, patients=30)
     for name, truth in metrics_of_visits(visits(np.random.default_rng(1), 20_000)).items():

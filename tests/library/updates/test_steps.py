@@ -71,6 +71,7 @@ def test_an_update_becomes_smaller_and_arrives_nearly_unchanged(name: str) -> No
     assert arrived["count"] == trained["count"]
 
 
+@pytest.mark.first_rows(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["top-k", "random-k", "low-rank", "int4"])
 def test_parts_left_out_of_an_update_are_sent_with_later_ones(name: str) -> None:
