@@ -56,6 +56,7 @@ def _select_or_wait(
     is_stalled = False
     while True:
         arrivals = pool.arrivals
+        members = pool.all()  # a later removal counts only in the next pass, which lowers the quorum for it
         quorum.late.add_to(quorum.total)
         has_shrunk = pool.removals() > 0
         if has_shrunk:
@@ -86,13 +87,13 @@ def _select_or_wait(
             return clients
         if selected and done.issuperset(selected):
             return []  # the selector insists on these
-        is_deserted = has_shrunk and not (done or pool.all())  # Poisson sampling would go on without anybody
-        if done >= pool.all() | set(selected) and not is_deserted:
+        is_deserted = has_shrunk and not (done or members)  # Poisson sampling would go on without anybody
+        if done >= members | set(selected) and not is_deserted:
             if len(this.answers) + len(this.empty) >= this.cohort.at_least:
                 return []  # the others have no samples
             lacks_removed_clients = has_shrunk and len(done) < this.cohort.known
             if not lacks_removed_clients:
-                raise this.failure(len(pool.all())) from this.first_error
+                raise this.failure(len(members)) from this.first_error
         if not (is_stalled or quorum.late.open.missing):  # a late client is an open call, which is visible
             is_stalled = True
             stall.enter_context(_stalled(quorum))

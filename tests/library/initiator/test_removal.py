@@ -30,6 +30,7 @@ from roleml.library.federated.selector import ClientSelector
 from roleml.library.initiator.client import ClientInitiator
 from roleml.library.initiator.server import ServerInitiator
 from roleml.library.mergers.numpy import ArrayDictAverager
+from roleml.library.rounds import selection
 from roleml.library.rounds.round import Round
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.rabbitmq.redeliveries import Recent
@@ -308,6 +309,26 @@ def test_a_round_that_lacks_half_of_all_clients_ends_when_the_offline_ones_are_r
     fleet.wait_for_answers_of("a", "b")
     fleet.remove("c", "d", "e")
     run.result(DEADLINE_S)
+    assert fleet.next_answerers() == ["a", "b"]
+
+
+@both_coordinators
+def test_a_removal_during_the_search_for_replacements_does_not_fail_the_round(
+    actors: Actors, coordinator: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fleet = Fleet(actors, coordinator(at_least=0.5), NEVER_S)
+    fleet.join("a", "b", "c", "d", "e")
+    fleet.stop("c", "d", "e")
+    select = selection.select_among_members
+
+    def select_and_remove(selector: Any, options: Any, pool: Any) -> Any:
+        selected = select(selector, options, pool)
+        if len(options["without"]) == len(pool.all()) == 5:
+            in_thread(fleet.remove, "c", "d", "e").result(DEADLINE_S)
+        return selected
+
+    monkeypatch.setattr(selection, "select_among_members", select_and_remove)
+    fleet.begin().result(DEADLINE_S)
     assert fleet.next_answerers() == ["a", "b"]
 
 
