@@ -158,7 +158,8 @@ def test_a_released_site_gets_no_call_until_its_process_has_ended(fleet_of):
     fleet.on_training = lambda name: called_while_ending.append(name in ending)
     fleet.run()
     assert looks
-    assert called_while_ending == [False] * 25
+    assert [len(cohort) for cohort in fleet.cohorts] == [1] * 25
+    assert set(called_while_ending) == {False}  # a site that counts as lost may train beside its replacement
 
 
 # absent and broken sites
