@@ -57,7 +57,7 @@ demo: $(VENV)/.demo ## train on real digits: five clients and a server in this p
 	@$(BIN)/roleml demo $(ARGS)
 
 # Tests that need more than the extra `unit` installs have the mark `extra`: see tests/conftest.py.
-unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or torch (70 seconds)
+unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or torch (90 seconds)
 	@$(BIN)/python -m pytest --numprocesses 3 $(UNIT) $(TESTS) $(ARGS)
 
 # tests/conftest.py says which tests have the mark `system`.
