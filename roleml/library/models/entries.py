@@ -96,7 +96,7 @@ class Entries:
 
     def sent(self, params: Any) -> Any:
         """Return the parameters to send: `params` without the duplicate names of tied (shared) weights."""
-        if isinstance(params, FROZEN_DICT) and not isinstance(params, dict):
+        if FROZEN_DICT is not dict and type(params) is FROZEN_DICT:
             params = dict(params)  # a client that rebuilds a model from changes gets a dict
         if not isinstance(params, Mapping) or "tied" not in self.kinds.values():
             return params
