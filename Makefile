@@ -85,7 +85,7 @@ check: $(VENV)/.dev broker browser bubblewrap prometheus node ## before a push: 
 	$(call lint_and_test,--check)
 
 # Both kinds of tests share one run of pytest, so that some compute while others wait.
-test: $(VENV)/.dev broker browser bubblewrap prometheus node ## test-code, test-system and lint (an hour)
+test: $(VENV)/.dev broker browser bubblewrap prometheus node ## test-code, test-system and lint (40 minutes to an hour)
 	$(call lint_and_test)
 
 # After an installation, each process of the tests would compile the same packages. The tests report any errors.
