@@ -62,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--programs", nargs="+", choices=PROGRAMS, default=list(PROGRAMS))
     parser.add_argument("--device", choices=["cuda", "mps", "cpu"], default="cuda")
     parser.add_argument("--rounds", type=int, default=7, help="the number of timed rounds")
-    parser.add_argument("--tiny", action="store_true", help="three clients with a few samples, as a trial")
+    parser.add_argument("--tiny", action="store_true", help="six clients with a few samples, as a trial")
     options = parser.parse_args(arguments)
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")

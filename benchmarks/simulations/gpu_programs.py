@@ -177,7 +177,7 @@ def main() -> None:
     parser.add_argument("workloads", nargs="+", choices=WORKLOADS)
     parser.add_argument("--device", default="cuda", help="a type of torch device")
     parser.add_argument("--rounds", type=int, default=7, help="the number of timed rounds")
-    parser.add_argument("--tiny", action="store_true", help="three clients with a few samples")
+    parser.add_argument("--tiny", action="store_true", help="six clients with a few samples")
     options = parser.parse_args()
     figures = {}
     for name in options.workloads:

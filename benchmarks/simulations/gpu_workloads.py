@@ -55,8 +55,8 @@ class Workload:
     spread: float = 0.0
 
     def tiny(self) -> Workload:
-        """Return the same model with so few samples that a CPU finishes in seconds."""
-        return replace(self, clients=3, mean_samples=4, cohort=2, batch_size=2)
+        """Return the same model with a few samples, and a cohort with one client for each of five processes."""
+        return replace(self, clients=6, mean_samples=4, cohort=5, batch_size=2)
 
     def draw_samples(self, count: int, generator: torch.Generator) -> Samples:
         """Return tokens that end with their label if the shape is flat, or else noisy images of patterns."""
