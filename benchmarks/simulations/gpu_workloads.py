@@ -55,7 +55,7 @@ class Workload:
     spread: float = 0.0
 
     def tiny(self) -> Workload:
-        """Return the same model with a few samples, and a cohort with one client for each of five processes."""
+        """Return the same model with a few samples, and a client for each of five processes."""
         return replace(self, clients=6, mean_samples=4, cohort=5, batch_size=2)
 
     def draw_samples(self, count: int, generator: torch.Generator) -> Samples:
