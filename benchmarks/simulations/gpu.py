@@ -3,7 +3,7 @@
     make bench-gpu [ARGS="--workloads resnet lstm --rounds 20"]
 
 Each program trains the workloads of `gpu_workloads.py` in a new process. A time is the median of the rounds
-after a warm-up. The accuracies show that all programs have learnt. They differ, because each program draws
+after a warm-up. The accuracies tell whether each program has learnt. They differ, because each one draws
 its own cohorts and batches.
 """
 

@@ -53,8 +53,9 @@ def with_object_seeds(launch: Launch) -> Launch | None:
 
 
 def _has_begun_without_seeds(launch: Launch, folder: Path, seeded_configs: Callable[[], list[Any]]) -> bool:
-    """Ask the actor's checkpoint, and if that cannot tell, those of the actors that share its seed.
+    """Return True if the run's objects began with their default seeds.
 
+    The actor's checkpoint decides. If it cannot tell, the checkpoint of another actor in the list does.
     Release 2.0 did not save `seeded`. It left an empty file beside the checkpoint of a run with seeds.
     """
     has_begun = False
@@ -105,7 +106,7 @@ def _seed_paths(config: Any) -> set[tuple[str, ...]]:
 
 
 def _seeded_configs(config: Mapping[str, Any], own_seed: int, shared: SharedSeed | None) -> list[Any]:
-    """Return an actor's configuration with seeds, followed by those of the actors that share its seed."""
+    """Return the configurations with seeds: first the actor's own, and then each one in its list."""
     if shared is None or shared.seed != own_seed:
         (config,) = with_model_seed({"profiles": [config]}, own_seed)["profiles"]
     if shared is None:

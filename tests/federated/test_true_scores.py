@@ -175,7 +175,7 @@ def splits_of(run: Any) -> list[list[int]]:
 
 
 def some_repeated(count: int, seed: int = 0) -> pd.DataFrame:
-    """Return rows whose identifier is no input even without guesses, since it has too many values."""
+    """Return rows whose identifier is not an input even without guesses, since it has too many values."""
     return noise(count, seed).assign(patient_id=[f"P{row % (count * 3 // 4)}" for row in range(count)])
 
 
